@@ -127,12 +127,12 @@ func TestHealing_ServiceSwitchesToNewPods(t *testing.T) {
 	} {
 		runInBubble(t, name, func(t *testing.T) {
 			d := newDeployment(t)
-			old := d.create(3, use(storage.old), defaultMaxTTL)[0]
-			first := d.requireSettled(3, maxHealingTime).ID
-			held, err := d.connect().Acquire(harness.Context(t), "key", coordinator.WithTTL(member.DefaultMaxTTL))
+			old := d.create(3, use(storage.old))[0]
+			first := d.requireSettled(3, gracePeriod).ID
+			held, err := d.connect().Acquire(harness.Context(t), "key")
 			require.NoError(t, err)
 			d.listed.Clear()
-			next := d.create(3, use(storage.next), defaultMaxTTL)[0]
+			next := d.create(3, use(storage.next))[0]
 
 			time.Sleep(gracePeriod / 2)
 			for _, pod := range []*harness.Node{old, next} {
@@ -140,13 +140,19 @@ func TestHealing_ServiceSwitchesToNewPods(t *testing.T) {
 			}
 			second := next.Status().ClusterID
 			if storage.old == member.Ephemeral {
-				ctx, cancel := context.WithTimeout(t.Context(), maxHealingTime-gracePeriod/2)
+				// One slow answer delays the yield past the last question that announces it.
+				const delay = 2 * time.Second
+				for _, pod := range d.pods[:3] {
+					d.Network.Delay(d.pods[5].Address(), pod.Address(), delay, delay)
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), maxHealingTime)
 				defer cancel()
 				lease, err := next.Coordinator().Acquire(ctx, "key")
 				require.NoError(t, err)
 				require.False(t, held.Held())
 				require.Greater(t, lease.Token(), held.Token())
-				require.Equal(t, second, d.requireSettled(3, time.Second).ID)
+				d.Heal()
+				require.Equal(t, second, d.requireSettled(3, gracePeriod).ID)
 				return
 			}
 			time.Sleep(catalog.RetireAfter + gracePeriod)
