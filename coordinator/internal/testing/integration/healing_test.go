@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -126,8 +127,9 @@ func TestHealing_ServiceSwitchesToNewPods(t *testing.T) {
 		"mixed":      {member.Persistent, member.Ephemeral}, // the old cluster stays, and must not prolong the wait
 	} {
 		runInBubble(t, name, func(t *testing.T) {
+			var log testutil.Buffer
 			d := newDeployment(t)
-			old := d.create(3, use(storage.old))[0]
+			old := d.create(3, use(storage.old), logTo(&log))[0]
 			first := d.requireSettled(3, gracePeriod).ID
 			held, err := d.connect().Acquire(harness.Context(t), "key")
 			require.NoError(t, err)
@@ -145,10 +147,14 @@ func TestHealing_ServiceSwitchesToNewPods(t *testing.T) {
 				for _, pod := range d.pods[:3] {
 					d.Network.Delay(d.pods[5].Address(), pod.Address(), delay, delay)
 				}
-				ctx, cancel := context.WithTimeout(t.Context(), maxHealingTime)
+				lostQuorum := func() bool { return strings.Count(log.String(), "cause=yield") >= catalog.Quorum(3) }
+				require.Eventually(t, lostQuorum, maxHealingTime, 100*time.Millisecond)
+				yielded := time.Now()
+				ctx, cancel := context.WithTimeout(t.Context(), gracePeriod)
 				defer cancel()
 				lease, err := next.Coordinator().Acquire(ctx, "key")
 				require.NoError(t, err)
+				require.Greater(t, time.Since(yielded), coordinator.DefaultTTL)
 				require.False(t, held.Held())
 				require.Greater(t, lease.Token(), held.Token())
 				d.Heal()
