@@ -14,7 +14,7 @@ import (
 const signalHandoverWait = 5 * time.Minute
 
 // Run calls work on the calling goroutine, and stops the coordinator gracefully when work returns. ctx
-// should end when the process is told to stop, as that of [os/signal.NotifyContext] does.
+// should end when the process receives a termination signal, as that of [os/signal.NotifyContext] does.
 //
 // When ctx ends, work's context is canceled, Started fails, and a member begins to hand over to a spare.
 // Run waits for work without a time limit, and locks keep working meanwhile. Use [context.WithoutCancel]

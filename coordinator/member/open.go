@@ -29,7 +29,7 @@ import (
 )
 
 // Run runs a member for the life of a process. It calls [Open], then work, and stops the member gracefully
-// when work returns. ctx should end when the process is told to stop.
+// when work returns. ctx should end when the process receives a termination signal.
 //
 // When ctx ends, the member begins to hand over to a spare, and work's context is canceled. Locks keep working
 // until work returns; use [context.WithoutCancel] for a job that should finish. A fatal error also cancels
