@@ -42,7 +42,7 @@ func submatches(pattern, text string) (found []string) {
 	return found
 }
 
-// Replicas and the simulator rely on these packages being deterministic.
+// Replicas and the scenario files rely on these packages being deterministic.
 func TestProtocolPackages_ArePure(t *testing.T) {
 	pure := []string{"statemachine", "internal/quota"}
 	for _, dir := range []string{

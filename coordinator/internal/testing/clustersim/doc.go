@@ -2,8 +2,7 @@
 // only tests.
 //
 // Members and clients are the production code, with real Raft, inside a testing/synctest
-// bubble. Only the network, the clocks and the storage under Pebble are replaced. Package
-// sim, in contrast, runs the pure packages over an ideal log.
+// bubble. Only the network, the clocks and the storage under Pebble are replaced.
 //
 // # A run
 //

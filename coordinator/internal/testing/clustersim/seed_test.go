@@ -15,8 +15,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/palisade-go/palisade/coordinator/internal/testing/sim"
 )
 
 // This file runs one seed in a child process. An earlier seed in the same process would have filled
@@ -49,7 +47,7 @@ func (in input) flags() []string {
 		flags = append(flags, "-allow", in.allow)
 	}
 	if len(in.without) > 0 {
-		flags = append(flags, "-without", sim.FormatRanges(in.without))
+		flags = append(flags, "-without", formatRanges(in.without))
 	}
 	return flags
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/sim"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -120,7 +119,7 @@ func inputFromFlags(t *testing.T) input {
 	require.Empty(t, flag.Args(), "unexpected arguments; select a seed with -seed")
 	require.True(t, *seedCount > 0 && *processes > 0 && *runs > 0 && *seedTimeout > 0, "-seeds, -processes, -runs and -hang must be positive")
 	require.True(t, exact || !*shrink && *schedule == 0, "-shrink and -schedule need an exact replay: use %s", replayCommand)
-	omitted, err := sim.ParseRanges(*omitFaults)
+	omitted, err := parseRanges(*omitFaults)
 	require.NoError(t, err, "-without")
 	in := input{seed: cmp.Or(*firstSeed, defaultSeed), schedule: *schedule, faults: *onlyFaults, without: omitted, allow: *allowed}
 	if *firstSeed == 0 && *realTime > 0 {
@@ -167,8 +166,7 @@ func minimize(in input, failed result) (input, result) {
 	const schedules = 3
 	original := in
 	p, _ := newPlan(in) // inputFromFlags has checked the names
-	always := func() bool { return true }
-	sim.Shrink(p.faultNumbers(), always, func(omitted []int) bool {
+	deltaDebug(p.faultNumbers(), func(omitted []int) bool {
 		trial := in
 		trial.without = slices.Sorted(slices.Values(slices.Concat(original.without, omitted)))
 		for range schedules {

@@ -58,7 +58,7 @@
 // a run of more than five minutes fails if a count is zero.
 //
 // The full-disk fault needs permission to mount a tmpfs and is skipped
-// otherwise. Clock faults are covered by package sim.
+// otherwise. Clock faults are covered by package clustersim.
 //
 // # Soak test
 //
