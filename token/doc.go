@@ -7,7 +7,7 @@
 // performs this check.
 //
 // [Guard] protects state within one process. The subpackages sqlfence,
-// httpfence and objectfence protect durable state, and also
+// httpfence and objectfence protect durable state. Packages sqlfence and objectfence also
 // deduplicate retries by [IdempotencyKey].
 //
 // # Values

@@ -93,7 +93,7 @@ func (w *clientWriter) send(write func() error) error {
 func (w *clientWriter) start() {
 	x := w.exchange
 	x.stopRunning()
-	w.ctx, w.reservation = x.budget.reserve(context.Background(), int64(x.bodyBytes+x.cfg.MaxResponseBytes))
+	w.ctx, w.reservation = x.budget.reserve(context.Background(), int64(x.bodyBytes))
 	w.stopInterrupt = interruptOnDone(w.ctx, http.NewResponseController(w.ResponseWriter).SetWriteDeadline)
 }
 

@@ -23,10 +23,7 @@ func (h held) Context() context.Context { return context.Background() }
 
 // The server wraps its handler in a guard, and clients send their lease's token.
 func Example() {
-	store, err := httpfence.NewMemoryStore(httpfence.MemoryConfig{}) // use diskstore in production
-	if err != nil {
-		log.Fatal(err)
-	}
+	store := &httpfence.MemoryStore{} // use OpenDiskStore in production
 	resource, err := httpfence.ByPath("/documents/")
 	if err != nil {
 		log.Fatal(err)
@@ -43,9 +40,8 @@ func Example() {
 	})))
 	defer server.Close()
 
-	add := func(lease httpfence.Lease, key token.IdempotencyKey, line string) {
-		ctx := httpfence.WithIdempotencyKey(context.Background(), key)
-		req, err := http.NewRequestWithContext(ctx, http.MethodPost, server.URL+"/documents/7", strings.NewReader(line))
+	add := func(lease httpfence.Lease, line string) {
+		req, err := http.NewRequestWithContext(context.Background(), http.MethodPost, server.URL+"/documents/7", strings.NewReader(line))
 		if err != nil {
 			log.Fatal(err)
 		}
@@ -62,45 +58,27 @@ func Example() {
 		} else if err != nil {
 			log.Fatal(err)
 		}
-		receipt, err := httpfence.ReceiptOf(resp)
+		accepted, err := httpfence.TokenOf(resp)
 		if err != nil {
 			log.Fatal(err)
 		}
 		text, _ := io.ReadAll(resp.Body)
-		fmt.Printf("token %s, replayed %v: %s\n", receipt.Token, receipt.Replayed, text)
+		fmt.Printf("token %s: %s\n", accepted, text)
 	}
-	add(held(33), "monday", "one")
-	add(held(34), "tuesday", "two")
-	add(held(33), "wednesday", "three") // stale holder
-	add(held(34), "tuesday", "two")     // retry
+	add(held(33), "one")
+	add(held(34), "two")
+	add(held(33), "three") // stale holder
 	http.DefaultTransport.(*http.Transport).CloseIdleConnections()
 	// Output:
-	// token 33, replayed false: one;
-	// token 34, replayed false: one;two;
+	// token 33: one;
+	// token 34: one;two;
 	// stale: 33 after 34
-	// token 34, replayed true: one;two;
 }
-
-// A handler reports that it had no effect, so that a retry runs it again.
-func ExampleSetOutcome() {
-	handler := func(w http.ResponseWriter, r *http.Request) {
-		if noPaper {
-			httpfence.SetOutcome(r.Context(), httpfence.OutcomeNotApplied)
-			http.Error(w, "no paper", http.StatusServiceUnavailable)
-		}
-	}
-	_ = handler
-}
-
-var noPaper = true
 
 // A faulty writer has raised a fence too high. An operator lowers it through an endpoint of the
 // process that has the guard.
 func ExampleGuard_ResetFence() {
-	store, err := httpfence.NewMemoryStore(httpfence.MemoryConfig{}) // use diskstore in production
-	if err != nil {
-		log.Fatal(err)
-	}
+	store := &httpfence.MemoryStore{} // use OpenDiskStore in production
 	resource, err := httpfence.ByPath("/documents/")
 	if err != nil {
 		log.Fatal(err)

@@ -3,26 +3,38 @@ package httpfence
 import (
 	"encoding/json"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
 )
 
 // Callers in other languages depend on these names.
 func TestGolden_Protocol(t *testing.T) {
 	var text strings.Builder
-	fmt.Fprintln(&text, "headers:", TokenHeader, SharedHeader, IdempotencyKeyHeader, ReplayedHeader)
+	fmt.Fprintln(&text, "headers:", TokenHeader, SharedHeader)
 	for _, k := range kinds {
-		fmt.Fprintln(&text, k.name, k.status, k.outcome)
+		fmt.Fprintln(&text, k.name, k.status)
 	}
 	problem, err := json.Marshal(Problem{
-		Type: ProblemBase + "name", Title: "title", Status: 412, Detail: "detail", Outcome: OutcomeNotApplied,
-		Resource: "resource", Given: 1, Highest: 2, Original: 200,
+		Type: ProblemBase + "name", Title: "title", Status: 412, Detail: "detail",
+		Resource: "resource", Given: 1, Highest: 2,
 	})
 	require.NoError(t, err)
 	fmt.Fprintf(&text, "%s\n", problem)
 	testutil.Golden(t, "protocol-v1.txt", text.String())
+}
+
+func TestGolden_DiskStore(t *testing.T) {
+	s := openDisk(t, t.TempDir())
+	const resource = "/documents/7"
+	require.NoError(t, s.Save(t.Context(), resource, token.Max))
+	data, err := os.ReadFile(s.path(resource))
+	require.NoError(t, err)
+	testutil.Golden(t, "fence-v1.txt", filepath.Base(s.path(resource))+"\n"+string(data))
 }

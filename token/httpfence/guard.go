@@ -13,27 +13,21 @@ import (
 
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/internal/keymutex"
-	"github.com/palisade-go/palisade/token/internal/validate"
 )
 
 // Default values for [Config].
 const (
-	DefaultMaxRequestBytes  = 1 << 20
-	DefaultMaxResponseBytes = 64 << 10
-	DefaultMaxRequests      = 256
-	DefaultMaxWaiters       = 32
-	DefaultBodyTimeout      = 30 * time.Second
-	DefaultWaitTimeout      = 30 * time.Second
-	DefaultHandlerTimeout   = time.Minute
-	DefaultResponseTimeout  = 10 * time.Second
+	DefaultMaxRequestBytes = 1 << 20
+	DefaultMaxRequests     = 256
+	DefaultMaxWaiters      = 32
+	DefaultBodyTimeout     = 30 * time.Second
+	DefaultWaitTimeout     = 30 * time.Second
+	DefaultHandlerTimeout  = time.Minute
+	DefaultResponseTimeout = 10 * time.Second
 )
 
-const (
-	// RequestBytesLimit is the upper bound for Config.MaxRequestBytes.
-	RequestBytesLimit = 64 << 20
-	// ResponseBytesLimit is the upper bound for Config.MaxResponseBytes.
-	ResponseBytesLimit = 16 << 20
-)
+// RequestBytesLimit is the upper bound for Config.MaxRequestBytes.
+const RequestBytesLimit = 64 << 20
 
 // Config configures a [Guard]. Only Resource is required; other fields use their
 // default when zero. The functions may be called concurrently.
@@ -56,17 +50,6 @@ type Config struct {
 	// Safe reports whether a request is read-only and therefore needs no token. By
 	// default GET, HEAD, OPTIONS and TRACE are safe.
 	Safe func(*http.Request) bool
-	// Idempotent reports whether a request may safely run twice, like a PUT of a
-	// whole document. If so, a retry after an unknown outcome runs the handler
-	// again, unless its token is stale. By default no request is idempotent.
-	Idempotent func(*http.Request) bool
-	// Outcome classifies a response when the handler has not called [SetOutcome].
-	// For example, it can map 429 to OutcomeNotApplied to allow a retry. Like the
-	// handler, it runs with the resource locked. By default every response,
-	// including an error, is OutcomeApplied and is replayed.
-	Outcome func(status int, header http.Header) Outcome
-	// RequireIdempotencyKey rejects writes without an Idempotency-Key header.
-	RequireIdempotencyKey bool
 	// OnStale, if set, is called for each request rejected as stale. It runs after
 	// the resource is unlocked, so blocking delays only that request.
 	OnStale func(*token.StaleError)
@@ -78,15 +61,11 @@ type Config struct {
 	// MaxRequestBytes limits a request body, which is buffered in memory. The
 	// default is 1 MiB and the maximum is RequestBytesLimit.
 	MaxRequestBytes int64
-	// MaxResponseBytes limits a stored response, including its headers. A larger
-	// response is still sent, but retries get ErrResponseNotStored. The default is
-	// 64 KiB and the maximum is ResponseBytesLimit.
-	MaxResponseBytes int
 	// MaxRequests limits the requests that have locked their resource and have not yet
 	// begun their response. Further requests get status 503. The default is 256.
 	//
 	// Requests that wait for their client or for a resource do not count. They share
-	// the memory for MaxRequests requests and responses of the maximum size. When that
+	// the memory for MaxRequests requests of the maximum size. When that
 	// is full, the oldest gets status 503, or its response is aborted.
 	MaxRequests int
 	// MaxWaiters limits the requests waiting for one resource. Further requests get
@@ -118,12 +97,6 @@ func (c Config) withDefaults() Config {
 	if c.Safe == nil {
 		c.Safe = safeMethod
 	}
-	if c.Idempotent == nil {
-		c.Idempotent = func(*http.Request) bool { return false }
-	}
-	if c.Outcome == nil {
-		c.Outcome = func(int, http.Header) Outcome { return OutcomeApplied }
-	}
 	if c.OnStale == nil {
 		c.OnStale = func(*token.StaleError) {}
 	}
@@ -131,7 +104,6 @@ func (c Config) withDefaults() Config {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, DefaultMaxRequestBytes)
-	c.MaxResponseBytes = cmp.Or(c.MaxResponseBytes, DefaultMaxResponseBytes)
 	c.MaxRequests = cmp.Or(c.MaxRequests, DefaultMaxRequests)
 	c.MaxWaiters = cmp.Or(c.MaxWaiters, DefaultMaxWaiters)
 	c.BodyTimeout = cmp.Or(c.BodyTimeout, DefaultBodyTimeout)
@@ -144,7 +116,7 @@ func (c Config) withDefaults() Config {
 // budgetBytes returns the memory for requests that do not count against MaxRequests.
 func (c Config) budgetBytes() int64 {
 	requests := int64(min(c.MaxRequests, math.MaxInt32)) // so that the product does not overflow
-	return requests * (requestOverhead + c.MaxRequestBytes + int64(c.MaxResponseBytes))
+	return requests * (requestOverhead + c.MaxRequestBytes)
 }
 
 // safeMethods are defined by RFC 9110, section 9.2.1. Any other method, including
@@ -164,9 +136,6 @@ func (c Config) check() error {
 	}
 	if c.MaxRequestBytes < 0 || c.MaxRequestBytes > RequestBytesLimit {
 		report("MaxRequestBytes is %d, want 0 to %d", c.MaxRequestBytes, RequestBytesLimit)
-	}
-	if c.MaxResponseBytes < 0 || c.MaxResponseBytes > ResponseBytesLimit {
-		report("MaxResponseBytes is %d, want 0 to %d", c.MaxResponseBytes, ResponseBytesLimit)
 	}
 	for _, f := range []struct {
 		name  string
@@ -233,6 +202,9 @@ func (g *Guard) WrapStrict(next http.Handler) http.Handler {
 	return g.wrap(next, token.Write.CheckFenceStrict)
 }
 
+// fenceCheck is token.Write.CheckFence or token.Write.CheckFenceStrict.
+type fenceCheck func(w token.Write, highest token.Token) error
+
 func (g *Guard) wrap(next http.Handler, check fenceCheck) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r = protectHeaders(r)
@@ -262,22 +234,29 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	defer unlock()
-	return g.accept(ctx, w)
+	return g.accept(ctx, w, token.Write.CheckFence)
 }
 
-// accept checks w.Token and raises the fence. The resource must be locked.
-func (g *Guard) accept(ctx context.Context, w token.Write) error {
-	state, err := g.store.Load(ctx, w.Resource, "")
+// accept checks w.Token and raises the fence. It returns a *token.StaleError or a
+// rejectedTokenError, or wraps ErrUnavailable. The resource must be locked.
+func (g *Guard) accept(ctx context.Context, w token.Write, check fenceCheck) error {
+	highest, err := g.Highest(ctx, w.Resource)
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, err)
-	}
-	if err := w.CheckFence(state.Highest); err != nil {
 		return err
 	}
-	if w.Token == state.Highest {
+	if err := check(w, highest); err != nil {
+		return err
+	}
+	if w.Token == highest {
 		return nil
 	}
-	return g.save(ctx, w, Change{Highest: w.Token})
+	if err := g.verify(ctx, w); err != nil {
+		return err
+	}
+	if err := g.store.Save(ctx, w.Resource, w.Token); err != nil {
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+	}
+	return nil
 }
 
 // rejectedTokenError is an error with which Config.Verify has rejected a token.
@@ -285,29 +264,22 @@ type rejectedTokenError struct{ error }
 
 func (e rejectedTokenError) Unwrap() error { return e.error }
 
-// save stores a change that w has caused, after verifying the token if it raises the fence. It
-// returns a rejectedTokenError or wraps ErrUnavailable. The resource must be locked.
-func (g *Guard) save(ctx context.Context, w token.Write, change Change) error {
-	if change.Highest != 0 {
-		verifyCtx, cancel := context.WithTimeout(ctx, g.cfg.WaitTimeout)
-		defer cancel()
-		err := g.cfg.Verify(verifyCtx, w)
-		if errors.Is(err, token.ErrInvalid) {
-			return rejectedTokenError{err}
-		}
-		if err != nil {
-			return fmt.Errorf("%w: verify token: %w", ErrUnavailable, err)
-		}
+// verify calls Config.Verify. It returns a rejectedTokenError or wraps ErrUnavailable.
+func (g *Guard) verify(ctx context.Context, w token.Write) error {
+	ctx, cancel := context.WithTimeout(ctx, g.cfg.WaitTimeout)
+	defer cancel()
+	err := g.cfg.Verify(ctx, w)
+	if errors.Is(err, token.ErrInvalid) {
+		return rejectedTokenError{err}
 	}
-	if err := g.store.Save(ctx, w.Resource, change); err != nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+	if err != nil {
+		return fmt.Errorf("%w: verify token: %w", ErrUnavailable, err)
 	}
 	return nil
 }
 
-// ResetFence lowers the fence of r.Resource from r.From to r.To, and keeps its idempotency
-// keys. See [token.Reset] for when and how to do that safely. It blocks until the resource is
-// free or ctx is done.
+// ResetFence lowers the fence of r.Resource from r.From to r.To. See [token.Reset] for when and
+// how to do that safely. It blocks until the resource is free or ctx is done.
 //
 // It returns [token.ErrFenceChanged] if the fence is another one, and [token.ErrInvalid] if r
 // is invalid. Other errors wrap [ErrUnavailable], and the call can then be retried.
@@ -327,7 +299,7 @@ func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
 	if err := r.CheckFence(highest); err != nil {
 		return err
 	}
-	if err := g.store.Save(ctx, r.Resource, Change{Highest: r.To, Reset: true}); err != nil {
+	if err := g.store.Save(ctx, r.Resource, r.To); err != nil {
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	return nil
@@ -336,28 +308,9 @@ func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
 // Highest returns the highest token accepted for resource, or zero if there is
 // none. It does not wait for a running write. Store errors wrap [ErrUnavailable].
 func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
-	state, err := g.store.Load(ctx, resource, "")
+	highest, err := g.store.Load(ctx, resource)
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
-	return state.Highest, nil
-}
-
-// Prune deletes the record for key, if any, so that a retry runs the handler
-// again. Use it after verifying that an operation with an unknown outcome was not
-// applied. It blocks until the resource is free or ctx is done. Errors wrap
-// [token.ErrInvalid] or [ErrUnavailable].
-func (g *Guard) Prune(ctx context.Context, resource string, key token.IdempotencyKey) error {
-	if err := validate.IdempotencyKey(resource, key); err != nil {
-		return err
-	}
-	unlock, err := g.locks.Lock(ctx, resource)
-	if err != nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, err)
-	}
-	defer unlock()
-	if err := g.store.Save(ctx, resource, Change{IdempotencyKey: key}); err != nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, err)
-	}
-	return nil
+	return highest, nil
 }

@@ -17,46 +17,32 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/fencetest"
 	"github.com/palisade-go/palisade/token/httpfence"
-	"github.com/palisade-go/palisade/token/httpfence/internal/storetest"
 )
-
-// Package diskstore runs the same suite with restarts.
-func TestGuard_Conformance(t *testing.T) {
-	opts := fencetest.Options{KeepsFenceOfFailedWrite: true, Steps: fencetest.MinSteps}
-	fencetest.Run(t, opts, func(t *testing.T) fencetest.Guard {
-		store := newMemory(t, httpfence.MemoryConfig{MaxIdempotencyKeys: 10 * fencetest.MaxIdempotencyKeys})
-		return storetest.Serve(t, store, &storetest.Lists{})
-	})
-}
 
 func TestNew_InvalidConfig(t *testing.T) {
 	_, err := httpfence.New(nil, httpfence.Config{
-		MaxRequestBytes: -1, MaxResponseBytes: 16<<20 + 1, MaxRequests: -1, MaxWaiters: -1,
+		MaxRequestBytes: -1, MaxRequests: -1, MaxWaiters: -1,
 		BodyTimeout: -1, WaitTimeout: -1, HandlerTimeout: -1, ResponseTimeout: -1,
 	})
 	require.ErrorIs(t, err, token.ErrInvalid)
 	for _, wantErr := range []string{
 		"store is nil", "Config.Resource is nil", "Config.MaxRequestBytes is -1, want 0 to 67108864",
-		"Config.MaxResponseBytes is 16777217, want 0 to 16777216", "Config.MaxRequests is -1", "Config.MaxWaiters is -1",
+		"Config.MaxRequests is -1", "Config.MaxWaiters is -1",
 		"Config.BodyTimeout is -1ns", "Config.WaitTimeout is -1ns", "Config.HandlerTimeout is -1ns", "Config.ResponseTimeout is -1ns",
 	} {
 		require.ErrorContains(t, err, wantErr)
 	}
 	resource := func(*http.Request) (string, error) { return "a", nil }
-	_, err = httpfence.New(newMemory(t, httpfence.MemoryConfig{}), httpfence.Config{Resource: resource, MaxRequestBytes: 64<<20 + 1})
+	_, err = httpfence.New(&httpfence.MemoryStore{}, httpfence.Config{Resource: resource, MaxRequestBytes: 64<<20 + 1})
 	require.ErrorContains(t, err, "MaxRequestBytes is 67108865")
-	_, err = httpfence.New(newMemory(t, httpfence.MemoryConfig{}), httpfence.Config{
-		Resource: resource, MaxRequestBytes: 64 << 20, MaxResponseBytes: 16 << 20,
-	})
+	_, err = httpfence.New(&httpfence.MemoryStore{}, httpfence.Config{Resource: resource, MaxRequestBytes: 64 << 20})
 	require.NoError(t, err)
 }
 
 func TestConfig_Defaults(t *testing.T) {
 	cfg := httpfence.WithDefaults(httpfence.Config{})
 	require.EqualValues(t, httpfence.DefaultMaxRequestBytes, cfg.MaxRequestBytes)
-	require.Equal(t, httpfence.DefaultMaxResponseBytes, cfg.MaxResponseBytes)
 	require.Equal(t, httpfence.DefaultMaxRequests, cfg.MaxRequests)
 	require.Equal(t, httpfence.DefaultMaxWaiters, cfg.MaxWaiters)
 	require.Equal(t, httpfence.DefaultBodyTimeout, cfg.BodyTimeout)
@@ -64,8 +50,6 @@ func TestConfig_Defaults(t *testing.T) {
 	require.Equal(t, httpfence.DefaultHandlerTimeout, cfg.HandlerTimeout)
 	require.Equal(t, httpfence.DefaultResponseTimeout, cfg.ResponseTimeout)
 	require.Equal(t, time.Second, httpfence.WithDefaults(httpfence.Config{HandlerTimeout: 1}).ResponseTimeout)
-	require.Equal(t, httpfence.OutcomeApplied, cfg.Outcome(500, nil))
-	require.False(t, cfg.Idempotent(&http.Request{Method: "PUT"}))
 }
 
 func TestGuard_Accept(t *testing.T) {
@@ -81,22 +65,6 @@ func TestGuard_Accept(t *testing.T) {
 	require.ErrorIs(t, s.guard.Accept(ctx, token.Write{Resource: "a"}), token.ErrInvalid)
 	require.Equal(t, token.Token(5), s.highest("a"))
 	require.Zero(t, s.highest(""))
-}
-
-func TestGuard_Prune(t *testing.T) {
-	var handler echoHandler
-	s := serve(t, httpfence.Config{}, handler.ServeHTTP)
-	ctx := context.Background()
-	require.Equal(t, "run 1: POST /documents/7 ", s.do(call{token: 5, key: "a"}).body)
-	require.NoError(t, s.guard.Prune(ctx, "/documents/7", "another"))
-	require.Equal(t, "true", s.do(call{token: 5, key: "a"}).header.Get(httpfence.ReplayedHeader))
-	require.NoError(t, s.guard.Prune(ctx, "/documents/7", "a"))
-	require.NoError(t, s.guard.Prune(ctx, "/documents/7", "a"))
-	s.do(call{token: 4, key: "a"}).requireProblem(t, 412, "stale-token")
-	require.Equal(t, "run 2: POST /documents/7 ", s.do(call{token: 5, key: "a"}).body)
-	require.ErrorIs(t, s.guard.Prune(ctx, "/documents/7", ""), token.ErrInvalid)
-	require.ErrorIs(t, s.guard.Prune(ctx, "", "a"), token.ErrInvalid)
-	require.Equal(t, token.Token(5), s.highest("/documents/7"))
 }
 
 // echoHandler counts its runs and echoes the method, path and body.
@@ -143,29 +111,18 @@ func TestGuard_RejectsInvalidRequests(t *testing.T) {
 		{"two tokens", call{header: header("Fencing-Token", "6", "7")}, 400, "invalid-request", "2 Fencing-Token headers"},
 		{"duplicate token", call{header: header("Fencing-Token", "6", "6")}, 400, "invalid-request", "2 Fencing-Token headers"},
 		{"token list", call{header: header("Fencing-Token", "6, 7")}, 400, "invalid-request", ""},
-		{"two keys", call{token: 6, header: header("Idempotency-Key", "a", "b")}, 400, "invalid-request",
-			"2 Idempotency-Key headers"},
-		{"key list", call{token: 6, key: "a, b"}, 400, "invalid-request", ""},
-		{"empty key", call{token: 6, key: `""`}, 400, "invalid-request", "empty idempotency key"},
-		{"unterminated key", call{token: 6, key: `"a`}, 400, "invalid-request", "unterminated string"},
-		{"long key", call{token: 6, key: strings.Repeat("a", 256)}, 400, "invalid-request", "longer than 255"},
-		{"zero byte in key", call{token: 6, key: `%"%00"`}, 400, "invalid-request", "zero byte"},
-		{"key not UTF-8", call{token: 6, key: `%"%ff"`}, 400, "invalid-request", "UTF-8"},
 		{"no resource", call{token: 6, path: "/documents/"}, 400, "invalid-request", "names no resource"},
 		{"ambiguous path", call{token: 6, path: "/documents//7"}, 400, "invalid-request", "empty segment"},
 		{"long resource", call{token: 6, path: "/documents/" + strings.Repeat("x", 512)}, 400, "invalid-request", "longer than 512"},
 		{"lowercase method", call{method: "get"}, 428, "missing-token", ""},
 		{"unknown method", call{method: "PROPFIND"}, 428, "missing-token", ""},
 		{"read with invalid token", call{method: "GET", header: header("Fencing-Token", "x")}, 400, "invalid-request", ""},
-		{"read with key", call{method: "GET", token: 6, key: "a"}, 400, "invalid-request", "not allowed with GET"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			problem := s.do(tc.call).requireProblem(t, tc.status, tc.kind)
 			require.Contains(t, problem.Detail, tc.wantErr)
-			require.Equal(t, httpfence.OutcomeNotApplied, problem.Outcome)
 			require.ErrorIs(t, problem, token.ErrInvalid)
 			require.Equal(t, token.Token(5), s.highest("/documents/7"))
-			require.Equal(t, httpfence.Counts{Resources: 1}, s.store.Counts())
 			require.EqualValues(t, 1, handler.runs.Load())
 		})
 	}
@@ -175,7 +132,7 @@ func TestGuard_RejectsStaleToken(t *testing.T) {
 	var handler echoHandler
 	s := serve(t, httpfence.Config{}, handler.ServeHTTP)
 	require.Equal(t, 200, s.do(call{token: 34}).status)
-	for _, c := range []call{{token: 33}, {token: 33, key: "new"}, {token: 33, method: "GET"}, {token: 33, method: "DELETE"}} {
+	for _, c := range []call{{token: 33}, {token: 33, method: "GET"}, {token: 33, method: "DELETE"}} {
 		r := s.do(c)
 		problem := r.requireProblem(t, 412, "stale-token")
 		require.Equal(t, "application/problem+json", r.header.Get("Content-Type"))
@@ -183,44 +140,9 @@ func TestGuard_RejectsStaleToken(t *testing.T) {
 		var stale *token.StaleError
 		require.ErrorAs(t, problem, &stale)
 		require.Equal(t, token.StaleError{Resource: "/documents/7", Given: 33, Highest: 34}, *stale)
-		require.Equal(t, httpfence.OutcomeNotApplied, problem.Outcome)
 	}
 	require.EqualValues(t, 1, handler.runs.Load())
-	require.Equal(t, httpfence.Counts{Resources: 1}, s.store.Counts())
 	require.Equal(t, 200, s.do(call{token: 33, path: "/documents/8"}).status)
-}
-
-func TestGuard_RejectsReusedKey(t *testing.T) {
-	var handler echoHandler
-	s := serve(t, httpfence.Config{}, handler.ServeHTTP)
-	first := call{token: 5, key: "bill", body: "x", path: "/documents/7/pay?now=1"}
-	require.Equal(t, 200, s.do(first).status)
-	for name, other := range map[string]call{
-		"Method": {token: 9, key: "bill", body: "x", path: "/documents/7/pay?now=1", method: "PUT"},
-		"Path":   {token: 9, key: "bill", body: "x", path: "/documents/7/paid?now=1"},
-		"Query":  {token: 9, key: "bill", body: "x", path: "/documents/7/pay?now=2"},
-		"Body":   {token: 9, key: "bill", body: "y", path: "/documents/7/pay?now=1"},
-		"NoBody": {token: 4, key: "bill", path: "/documents/7/pay?now=1"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			problem := s.do(other).requireProblem(t, 422, "idempotency-key-reused")
-			require.ErrorIs(t, problem, httpfence.ErrReused)
-			require.ErrorIs(t, problem, token.ErrInvalid)
-			require.Equal(t, token.Token(5), s.highest("/documents/7"))
-		})
-	}
-	first.header = http.Header{"Authorization": {"another client's"}}
-	require.Equal(t, "true", s.do(first).header.Get(httpfence.ReplayedHeader), "header fields are not compared")
-	require.EqualValues(t, 1, handler.runs.Load())
-}
-
-func TestConfig_RequireIdempotencyKey(t *testing.T) {
-	var handler echoHandler
-	s := serve(t, httpfence.Config{RequireIdempotencyKey: true}, handler.ServeHTTP)
-	s.do(call{token: 5}).requireProblem(t, 400, "missing-idempotency-key")
-	require.Zero(t, s.highest("/documents/7"))
-	require.Equal(t, 200, s.do(call{token: 5, key: "a"}).status)
-	require.Equal(t, 200, s.do(call{token: 5, method: "GET"}).status, "reads need no key")
 }
 
 func TestGuard_ReadWithTokenRaisesFence(t *testing.T) {
@@ -359,7 +281,6 @@ func TestLock_CanceledWaiterLeavesQueue(t *testing.T) {
 		await(t, second)
 		require.Equal(t, 1, s.guard.Callers(w.Resource))
 		require.ErrorIs(t, s.guard.Accept(ctx, w), context.Canceled)
-		require.ErrorIs(t, s.guard.Prune(ctx, w.Resource, "a"), context.Canceled)
 		release()
 		await(t, first)
 		require.Equal(t, token.Token(5), s.highest(w.Resource))
@@ -377,12 +298,11 @@ func TestGuard_BlockedCallbackDoesNotStallOthers(t *testing.T) {
 		call     call
 		failCall int // the store call to fail, or zero
 	}{
-		"stale write":         {call: call{token: 4}},
-		"stale read":          {call: call{token: 4, method: "GET"}},
-		"load error":          {call: call{token: 5}, failCall: 1},
-		"load error on read":  {call: call{token: 5, method: "GET"}, failCall: 1},
-		"error saving fence":  {call: call{token: 6}, failCall: 2},
-		"error saving result": {call: call{token: 5, key: "a"}, failCall: 3},
+		"stale write":        {call: call{token: 4}},
+		"stale read":         {call: call{token: 4, method: "GET"}},
+		"load error":         {call: call{token: 5}, failCall: 1},
+		"load error on read": {call: call{token: 5, method: "GET"}, failCall: 1},
+		"error saving fence": {call: call{token: 6}, failCall: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

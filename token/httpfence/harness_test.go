@@ -61,7 +61,7 @@ func newService(t *testing.T, cfg httpfence.Config) *service {
 	if cfg.Resource == nil {
 		cfg.Resource = documents(t)
 	}
-	store := &faultyStore{MemoryStore: newMemory(t, httpfence.MemoryConfig{})}
+	store := &faultyStore{}
 	guard, err := httpfence.New(store, cfg)
 	require.NoError(t, err)
 	return &service{t: t, store: store, guard: guard}
@@ -77,11 +77,10 @@ func (s *service) listen(handler http.Handler) {
 	s.t.Cleanup(s.server.Close)
 }
 
-// call describes a request. A zero token or key omits the header.
+// call describes a request. A zero token omits the header.
 type call struct {
 	method, path, body string // default: POST /documents/7
 	token              token.Token
-	key                string // raw header value
 	header             http.Header
 }
 
@@ -102,9 +101,6 @@ func (c call) request(ctx context.Context, base string) *http.Request {
 	if c.token != 0 {
 		req.Header.Set(httpfence.TokenHeader, c.token.String())
 	}
-	if c.key != "" {
-		req.Header.Set(httpfence.IdempotencyKeyHeader, c.key)
-	}
 	return req
 }
 
@@ -112,7 +108,6 @@ func (c call) request(ctx context.Context, base string) *http.Request {
 type reply struct {
 	status  int
 	header  http.Header
-	trailer http.Header
 	body    string
 	problem *httpfence.Problem // nil if the handler responded
 }
@@ -149,7 +144,7 @@ func read(resp *http.Response) (reply, error) {
 		return r, err
 	}
 	body, err := io.ReadAll(resp.Body)
-	r.body, r.trailer = string(body), resp.Trailer
+	r.body = string(body)
 	return r, err
 }
 
@@ -209,7 +204,7 @@ func await[T any](t *testing.T, from <-chan T) T {
 
 // faultyStore fails its nth call.
 type faultyStore struct {
-	*httpfence.MemoryStore
+	httpfence.MemoryStore
 
 	mu    sync.Mutex
 	calls int
@@ -228,35 +223,29 @@ func (f *faultyStore) failNth(n int, after bool) {
 	f.calls, f.fail, f.after = 0, n, after
 }
 
-func (f *faultyStore) count() (n int, after bool, err error) {
+func (f *faultyStore) count() (after bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.calls++
 	if f.calls == f.fail {
-		return f.calls, f.after, storeFault{f.calls}
+		return f.after, storeFault{f.calls}
 	}
-	return f.calls, false, nil
+	return false, nil
 }
 
-func (f *faultyStore) hit() bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.fail > 0 && f.calls >= f.fail
-}
-
-func (f *faultyStore) Load(ctx context.Context, resource string, key token.IdempotencyKey) (httpfence.ResourceState, error) {
-	if _, _, err := f.count(); err != nil {
-		return httpfence.ResourceState{}, err
+func (f *faultyStore) Load(ctx context.Context, resource string) (token.Token, error) {
+	if _, err := f.count(); err != nil {
+		return 0, err
 	}
-	return f.MemoryStore.Load(ctx, resource, key)
+	return f.MemoryStore.Load(ctx, resource)
 }
 
-func (f *faultyStore) Save(ctx context.Context, resource string, change httpfence.Change) error {
-	_, after, err := f.count()
+func (f *faultyStore) Save(ctx context.Context, resource string, fence token.Token) error {
+	after, err := f.count()
 	if err != nil && !after {
 		return err
 	}
-	if saveErr := f.MemoryStore.Save(ctx, resource, change); saveErr != nil {
+	if saveErr := f.MemoryStore.Save(ctx, resource, fence); saveErr != nil {
 		return saveErr
 	}
 	return err

@@ -20,7 +20,7 @@ import (
 // request, and rejects the request if the results differ.
 
 // protocolHeaders are the request headers that a guard interprets.
-var protocolHeaders = []string{TokenHeader, SharedHeader, IdempotencyKeyHeader}
+var protocolHeaders = []string{TokenHeader, SharedHeader}
 
 // foldName returns the canonical name with hyphens in place of all punctuation.
 func foldName(name string) string {

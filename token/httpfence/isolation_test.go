@@ -104,15 +104,14 @@ var slowRequests = []struct {
 	{"withheld body of a read", "GET", "Content-Length: 100\r\n\r\n", false},
 	{"withheld body of a shared read", "GET", "Fencing-Shared: true\r\nContent-Length: 100\r\n\r\n", false},
 	{"unread response to a read", "GET", "\r\n", false},
-	{"unread stored response", "POST", "Idempotency-Key: a\r\n\r\n", false},
-	{"unread streamed response", "POST", "\r\n", true},
-	{"unread oversized response", "POST", "Idempotency-Key: a\r\nResponse: long\r\n\r\n", true},
+	{"unread response", "POST", "\r\n", true},
+	{"unread long response", "POST", "Response: long\r\n\r\n", true},
 	{"unread informational response", "POST", "Response: informational\r\n\r\n", true},
 	{"unread response to a shared read", "GET", "Fencing-Shared: true\r\n\r\n", true},
 }
 
 func TestSlowClients_DoNotBlockOtherResources(t *testing.T) {
-	cfg := httpfence.Config{MaxRequests: 2, MaxRequestBytes: 4096, MaxResponseBytes: 32 * socketBytes}
+	cfg := httpfence.Config{MaxRequests: 2, MaxRequestBytes: 4096}
 	for _, tt := range slowRequests {
 		for _, resources := range []int{1, 20} {
 			t.Run(fmt.Sprint(tt.name, "/", resources), func(t *testing.T) {
@@ -189,7 +188,8 @@ func TestSlowClients_TrickledResponseIsAborted(t *testing.T) {
 func TestSlowClients_OldestBodyIsDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const bodyBytes = 256 << 10
-		cfg := httpfence.Config{MaxRequests: 2, MaxRequestBytes: bodyBytes}
+		// The budget holds two bodies and the response that rejects another, but not three bodies.
+		cfg := httpfence.Config{MaxRequests: 2, MaxRequestBytes: bodyBytes + bodyBytes/4}
 		s := serveInMemory(t, newService(t, cfg).guard.Wrap(http.NotFoundHandler()))
 		start := time.Now()
 		var conns []net.Conn

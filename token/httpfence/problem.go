@@ -1,7 +1,6 @@
 package httpfence
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,7 +9,6 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/token"
@@ -20,12 +18,6 @@ var (
 	// ErrUnavailable reports that the guard is overloaded or that its store failed.
 	// The request was not applied and may be retried.
 	ErrUnavailable = errors.New("httpfence: unavailable")
-	// ErrReused reports that an idempotency key was already used with a different
-	// method, path, query or body. It wraps [token.ErrInvalid].
-	ErrReused = fmt.Errorf("%w: idempotency key reused for a different request", token.ErrInvalid)
-	// ErrResponseNotStored reports that the operation was already applied but its
-	// response was too large to store. [Problem.Original] holds its status.
-	ErrResponseNotStored = errors.New("httpfence: already applied, response not stored")
 	// ErrNoGuard reports that a response has no valid Fencing-Token header, which
 	// means that no guard checked the request.
 	ErrNoGuard = errors.New("httpfence: response did not come from a guard")
@@ -36,64 +28,47 @@ const ProblemBase = "https://github.com/palisade-go/palisade/blob/main/docs/fenc
 
 // kind describes a problem type. Its name is part of the wire format.
 type kind struct {
-	name    string
-	status  int
-	title   string
-	outcome Outcome
-	err     error
-	retry   bool // send Retry-After
+	name   string
+	status int
+	title  string
+	err    error
+	retry  bool // send Retry-After
 }
 
 var (
 	kindInvalid = kind{"invalid-request", http.StatusBadRequest,
-		"Invalid request", OutcomeNotApplied, token.ErrInvalid, false}
+		"Invalid request", token.ErrInvalid, false}
 	kindMissingToken = kind{"missing-token", http.StatusPreconditionRequired,
-		"Missing fencing token", OutcomeNotApplied, token.ErrInvalid, false}
-	kindMissingKey = kind{"missing-idempotency-key", http.StatusBadRequest,
-		"Missing idempotency key", OutcomeNotApplied, token.ErrInvalid, false}
+		"Missing fencing token", token.ErrInvalid, false}
 	kindStale = kind{"stale-token", http.StatusPreconditionFailed,
-		"Stale fencing token", OutcomeNotApplied, token.ErrStale, false}
+		"Stale fencing token", token.ErrStale, false}
 	kindRejectedToken = kind{"rejected-token", http.StatusBadRequest,
-		"Fencing token rejected", OutcomeNotApplied, token.ErrInvalid, false}
-	kindReused = kind{"idempotency-key-reused", http.StatusUnprocessableEntity,
-		"Idempotency key reused", OutcomeNotApplied, ErrReused, false}
+		"Fencing token rejected", token.ErrInvalid, false}
 	kindTooLarge = kind{"body-too-large", http.StatusRequestEntityTooLarge,
-		"Request body too large", OutcomeNotApplied, token.ErrInvalid, false}
+		"Request body too large", token.ErrInvalid, false}
 	kindSlow = kind{"body-too-slow", http.StatusRequestTimeout,
-		"Request body timed out", OutcomeNotApplied, ErrUnavailable, false}
+		"Request body timed out", ErrUnavailable, false}
 	kindBusy = kind{"busy", http.StatusServiceUnavailable,
-		"Resource busy", OutcomeNotApplied, ErrUnavailable, true}
+		"Resource busy", ErrUnavailable, true}
 	kindStore = kind{"store-unavailable", http.StatusServiceUnavailable,
-		"Fence store unavailable", OutcomeNotApplied, ErrUnavailable, true}
-	kindUnknown = kind{"outcome-unknown", http.StatusConflict,
-		"Outcome unknown", OutcomeUnknown, token.ErrUnknownOutcome, false}
-	kindNotStored = kind{"response-not-stored", http.StatusConflict,
-		"Response not stored", OutcomeApplied, ErrResponseNotStored, false}
+		"Fence store unavailable", ErrUnavailable, true}
 )
 
-var kinds = []kind{
-	kindInvalid, kindMissingToken, kindMissingKey, kindStale, kindRejectedToken, kindReused, kindTooLarge, kindSlow,
-	kindBusy, kindStore, kindUnknown, kindNotStored,
-}
+var kinds = []kind{kindInvalid, kindMissingToken, kindStale, kindRejectedToken, kindTooLarge, kindSlow, kindBusy, kindStore}
 
 // Problem is an RFC 9457 problem document that a guard sends instead of the
-// handler's response. As an error, it wraps a [*token.StaleError],
-// [token.ErrInvalid], [token.ErrUnknownOutcome], [ErrUnavailable], [ErrReused] or
-// [ErrResponseNotStored].
+// handler's response. The handler has not run. As an error, it wraps a [*token.StaleError],
+// [token.ErrInvalid] or [ErrUnavailable].
 type Problem struct {
 	Type   string `json:"type"`
 	Title  string `json:"title"`
 	Status int    `json:"status"`
 	Detail string `json:"detail,omitempty"`
-	// Outcome describes whether the operation took effect.
-	Outcome Outcome `json:"outcome"`
 	// Resource is the name returned by Config.Resource.
 	Resource string `json:"resource,omitempty"`
 	// Given and Highest are set for a stale token, as in token.StaleError.
 	Given   token.Token `json:"given,omitempty"`
 	Highest token.Token `json:"highest,omitempty"`
-	// Original is the status of a response that was too large to store.
-	Original int `json:"original,omitempty"`
 
 	kind kind
 }
@@ -101,7 +76,7 @@ type Problem struct {
 // problem returns a Problem of this kind. The detail is visible to the client.
 func (k kind) problem(format string, args ...any) *Problem {
 	return &Problem{
-		Type: ProblemBase + k.name, Title: k.title, Status: k.status, Outcome: k.outcome,
+		Type: ProblemBase + k.name, Title: k.title, Status: k.status,
 		Detail: fmt.Sprintf(format, args...), kind: k,
 	}
 }
@@ -116,7 +91,7 @@ func staleProblem(stale *token.StaleError) *Problem {
 
 // Error implements the error interface.
 func (p *Problem) Error() string {
-	text := fmt.Sprintf("httpfence: %s (%d, %s)", strings.ToLower(p.Title), p.Status, p.Outcome)
+	text := fmt.Sprintf("httpfence: %s (%d)", strings.ToLower(p.Title), p.Status)
 	if p.Detail != "" {
 		text += ": " + p.Detail
 	}
@@ -223,76 +198,12 @@ func decodeProblem(body []byte) (p *Problem, foreign bool, err error) {
 	return p, false, nil
 }
 
-// ReceiptOf returns the receipt in the headers of a response for which [Error]
-// returned nil. It does not read the body, so Value is nil. It returns
-// [ErrNoGuard] if the response did not pass through a guard.
-func ReceiptOf(resp *http.Response) (token.Receipt, error) {
+// TokenOf returns the token with which a guard has accepted a request, given a response for which
+// [Error] returned nil. It returns [ErrNoGuard] if the response did not pass through a guard.
+func TokenOf(resp *http.Response) (token.Token, error) {
 	t, err := tokenOf(resp.Header)
 	if err != nil {
-		return token.Receipt{}, fmt.Errorf("%w: status %d: %w", ErrNoGuard, resp.StatusCode, err)
+		return 0, fmt.Errorf("%w: status %d: %w", ErrNoGuard, resp.StatusCode, err)
 	}
-	return token.Receipt{Token: t, Replayed: resp.Header.Get(ReplayedHeader) == "true"}, nil
-}
-
-// Outcome describes whether a request took effect.
-type Outcome uint8
-
-const (
-	// OutcomeUnknown means that the request may have taken effect. Retries get an
-	// outcome-unknown problem.
-	OutcomeUnknown Outcome = iota
-	// OutcomeNotApplied means that the request had no effect. A retry runs the
-	// handler again.
-	OutcomeNotApplied
-	// OutcomeApplied means that the response is final, even if it is an error.
-	// Retries get a replay.
-	OutcomeApplied
-)
-
-// outcomeNames are part of the wire format.
-var outcomeNames = [...]string{OutcomeUnknown: "unknown", OutcomeNotApplied: "not applied", OutcomeApplied: "applied"}
-
-// String returns the name of the outcome.
-func (o Outcome) String() string {
-	if int(o) < len(outcomeNames) {
-		return outcomeNames[o]
-	}
-	return fmt.Sprintf("Outcome(%d)", uint8(o))
-}
-
-// MarshalText encodes the outcome as its name.
-func (o Outcome) MarshalText() ([]byte, error) { return []byte(o.String()), nil }
-
-// UnmarshalText decodes a name. For forward compatibility, unrecognized names
-// decode as [OutcomeUnknown].
-func (o *Outcome) UnmarshalText(text []byte) error {
-	*o = OutcomeUnknown
-	for i, name := range outcomeNames {
-		if string(text) == name {
-			*o = Outcome(i)
-		}
-	}
-	return nil
-}
-
-// SetOutcome lets a guarded handler report the outcome of its request, overriding
-// [Config.Outcome]. The last call before the handler returns wins. It has no
-// effect unless ctx belongs to a write with an idempotency key. It is safe for
-// concurrent use.
-func SetOutcome(ctx context.Context, outcome Outcome) {
-	if m, ok := ctx.Value(outcomeKey{}).(*outcomeOverride); ok {
-		m.set.Store(int32(outcome) + 1)
-	}
-}
-
-type outcomeKey struct{}
-
-// outcomeOverride holds the value passed to SetOutcome.
-type outcomeOverride struct {
-	set atomic.Int32 // the Outcome plus one, or zero if unset
-}
-
-func (m *outcomeOverride) get() (Outcome, bool) {
-	v := m.set.Load()
-	return Outcome(v - 1), v > 0
+	return t, nil
 }

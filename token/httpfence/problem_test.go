@@ -24,31 +24,26 @@ func responseOf(h http.Handler) *http.Response {
 
 // pinned lists the problem types of the wire format, which must not change.
 var pinned = []struct {
-	name    string
-	status  int
-	outcome Outcome
-	is      []error
-	retry   bool
+	name   string
+	status int
+	is     []error
+	retry  bool
 }{
-	{"invalid-request", 400, OutcomeNotApplied, []error{token.ErrInvalid}, false},
-	{"missing-token", 428, OutcomeNotApplied, []error{token.ErrInvalid}, false},
-	{"missing-idempotency-key", 400, OutcomeNotApplied, []error{token.ErrInvalid}, false},
-	{"stale-token", 412, OutcomeNotApplied, []error{token.ErrStale}, false},
-	{"rejected-token", 400, OutcomeNotApplied, []error{token.ErrInvalid}, false},
-	{"idempotency-key-reused", 422, OutcomeNotApplied, []error{ErrReused, token.ErrInvalid}, false},
-	{"body-too-large", 413, OutcomeNotApplied, []error{token.ErrInvalid}, false},
-	{"body-too-slow", 408, OutcomeNotApplied, []error{ErrUnavailable}, false},
-	{"busy", 503, OutcomeNotApplied, []error{ErrUnavailable}, true},
-	{"store-unavailable", 503, OutcomeNotApplied, []error{ErrUnavailable}, true},
-	{"outcome-unknown", 409, OutcomeUnknown, []error{token.ErrUnknownOutcome}, false},
-	{"response-not-stored", 409, OutcomeApplied, []error{ErrResponseNotStored}, false},
+	{"invalid-request", 400, []error{token.ErrInvalid}, false},
+	{"missing-token", 428, []error{token.ErrInvalid}, false},
+	{"stale-token", 412, []error{token.ErrStale}, false},
+	{"rejected-token", 400, []error{token.ErrInvalid}, false},
+	{"body-too-large", 413, []error{token.ErrInvalid}, false},
+	{"body-too-slow", 408, []error{ErrUnavailable}, false},
+	{"busy", 503, []error{ErrUnavailable}, true},
+	{"store-unavailable", 503, []error{ErrUnavailable}, true},
 }
 
 func TestProblem_RoundTrip(t *testing.T) {
 	require.Len(t, pinned, len(kinds))
 	sentinels := []error{
 		token.ErrInvalid, token.ErrStale, token.ErrUnknownOutcome, token.ErrExhausted,
-		ErrUnavailable, ErrReused, ErrResponseNotStored, ErrNoGuard,
+		ErrUnavailable, ErrNoGuard,
 	}
 	page, err := os.ReadFile("../../docs/fencing/http.md")
 	require.NoError(t, err)
@@ -58,7 +53,7 @@ func TestProblem_RoundTrip(t *testing.T) {
 			if want.name == "stale-token" {
 				sent = staleProblem(&token.StaleError{Resource: "r", Given: 33, Highest: 1<<52 + 1})
 			}
-			sent.Resource, sent.Original = "r", 201
+			sent.Resource = "r"
 			resp := responseOf(sent)
 			require.Equal(t, want.status, resp.StatusCode)
 			require.Equal(t, "application/problem+json", resp.Header.Get("Content-Type"))
@@ -68,7 +63,6 @@ func TestProblem_RoundTrip(t *testing.T) {
 			require.ErrorAs(t, Error(resp), &got)
 			require.Equal(t, sent, got)
 			require.Equal(t, "https://github.com/palisade-go/palisade/blob/main/docs/fencing/http.md#"+want.name, got.Type)
-			require.Equal(t, want.outcome, got.Outcome)
 			for _, sentinel := range sentinels {
 				wanted := false
 				for _, is := range want.is {
@@ -87,7 +81,7 @@ func TestProblem_StaleJSON(t *testing.T) {
 	var fields map[string]any
 	require.NoError(t, json.NewDecoder(responseOf(p).Body).Decode(&fields))
 	require.Equal(t, map[string]any{
-		"type": ProblemBase + "stale-token", "title": "Stale fencing token", "status": 412.0, "outcome": "not applied",
+		"type": ProblemBase + "stale-token", "title": "Stale fencing token", "status": 412.0,
 		"detail":   `token: stale: resource "r" rejected token 4503599627370497: highest accepted is 4503599627370499`,
 		"resource": "r", "given": "4503599627370497", "highest": "4503599627370499",
 	}, fields)
@@ -159,42 +153,23 @@ func TestError_MalformedProblem(t *testing.T) {
 	require.ErrorIs(t, Error(resp), io.ErrUnexpectedEOF)
 }
 
-func TestOutcome_Text(t *testing.T) {
-	for _, o := range []Outcome{OutcomeUnknown, OutcomeNotApplied, OutcomeApplied} {
-		text, err := o.MarshalText()
-		require.NoError(t, err)
-		var read Outcome = 77
-		require.NoError(t, read.UnmarshalText(text))
-		require.Equal(t, o, read)
-	}
-	read := OutcomeApplied
-	require.NoError(t, read.UnmarshalText([]byte("half applied")))
-	require.Equal(t, OutcomeUnknown, read)
-	require.Equal(t, OutcomeUnknown, Outcome(0))
-	require.Equal(t, "Outcome(9)", Outcome(9).String())
-}
-
-func TestReceiptOf(t *testing.T) {
+func TestTokenOf(t *testing.T) {
 	resp, _ := response(200, "", "")
-	_, err := ReceiptOf(resp)
+	_, err := TokenOf(resp)
 	require.ErrorIs(t, err, ErrNoGuard)
 	resp.Header.Set(TokenHeader, "x")
-	_, err = ReceiptOf(resp)
+	_, err = TokenOf(resp)
 	require.ErrorIs(t, err, ErrNoGuard)
 	resp.Header.Set(TokenHeader, "7")
-	receipt, err := ReceiptOf(resp)
+	accepted, err := TokenOf(resp)
 	require.NoError(t, err)
-	require.Equal(t, token.Receipt{Token: 7}, receipt)
-	resp.Header.Set(ReplayedHeader, "true")
-	receipt, err = ReceiptOf(resp)
-	require.NoError(t, err)
-	require.Equal(t, token.Receipt{Token: 7, Replayed: true}, receipt)
+	require.Equal(t, token.Token(7), accepted)
 }
 
 // A decoded problem must be consistent with its type.
 func FuzzProblem(f *testing.F) {
 	for _, k := range kinds {
-		f.Add([]byte(`{"type":"` + ProblemBase + k.name + `","status":1,"given":"1","highest":"2","outcome":"applied"}`))
+		f.Add([]byte(`{"type":"` + ProblemBase + k.name + `","status":1,"given":"1","highest":"2"}`))
 	}
 	f.Add([]byte(`{"type":"about:blank"}`))
 	f.Add([]byte(`{"type":7}`))

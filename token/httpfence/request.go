@@ -1,8 +1,6 @@
 package httpfence
 
 import (
-	"crypto/sha256"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/http"
@@ -20,10 +18,6 @@ const (
 	TokenHeader = "Fencing-Token"
 	// SharedHeader is "true" in a request whose token belongs to a shared lease.
 	SharedHeader = "Fencing-Shared"
-	// IdempotencyKeyHeader carries a request's idempotency key.
-	IdempotencyKeyHeader = "Idempotency-Key"
-	// ReplayedHeader is "true" in a replayed response.
-	ReplayedHeader = "Idempotent-Replayed"
 )
 
 var errNoToken = errors.New("no " + TokenHeader + " header")
@@ -43,155 +37,6 @@ func tokenOf(h http.Header) (token.Token, error) {
 		return t, nil
 	}
 	return 0, fmt.Errorf("%w: %d %s headers", token.ErrInvalid, len(values), TokenHeader)
-}
-
-// keyOf parses the idempotency key header. It returns "" if there is none.
-func keyOf(h http.Header) (token.IdempotencyKey, error) {
-	values := h.Values(IdempotencyKeyHeader)
-	switch len(values) {
-	case 0:
-		return "", nil
-	case 1:
-		key, err := parseKey(values[0])
-		if err != nil {
-			return "", fmt.Errorf("%s: %w", IdempotencyKeyHeader, err)
-		}
-		return key, nil
-	}
-	return "", fmt.Errorf("%w: %d %s headers", token.ErrInvalid, len(values), IdempotencyKeyHeader)
-}
-
-// maxEncodedKeyBytes is the length of the longest key as a fully percent-encoded
-// display string.
-const maxEncodedKeyBytes = 3*token.MaxIdempotencyKeyBytes + 3
-
-// parseKey decodes a non-empty key. The caller validates the result.
-func parseKey(text string) (token.IdempotencyKey, error) {
-	if len(text) > maxEncodedKeyBytes {
-		return "", fmt.Errorf("%w: idempotency key too long (%d bytes)", token.ErrInvalid, len(text))
-	}
-	var key string
-	var err error
-	switch {
-	case strings.HasPrefix(text, `"`):
-		key, err = parseString(text[1:])
-	case strings.HasPrefix(text, `%"`):
-		key, err = parseDisplayString(text[2:])
-	default:
-		key, err = parseBare(text)
-	}
-	if err != nil {
-		return "", fmt.Errorf("%w: idempotency key %.64q: %w", token.ErrInvalid, text, err)
-	}
-	if key == "" {
-		return "", fmt.Errorf("%w: empty idempotency key", token.ErrInvalid)
-	}
-	return token.IdempotencyKey(key), nil
-}
-
-// parseString parses an RFC 9651 string (section 4.2.5) after its opening quote.
-// Parameters are rejected, since none are defined.
-func parseString(text string) (string, error) {
-	var key strings.Builder
-	for i := 0; i < len(text); i++ {
-		c := text[i]
-		switch {
-		case c == '"':
-			return key.String(), atEnd(text[i+1:])
-		case c == '\\':
-			i++
-			if i == len(text) || text[i] != '"' && text[i] != '\\' {
-				return "", errors.New("invalid backslash escape")
-			}
-			key.WriteByte(text[i])
-		case !printable(c):
-			return "", fmt.Errorf("invalid byte 0x%02x", c)
-		default:
-			key.WriteByte(c)
-		}
-	}
-	return "", errors.New("unterminated string")
-}
-
-// parseDisplayString parses an RFC 9651 display string (section 4.2.10) after its
-// opening percent sign and quote.
-func parseDisplayString(text string) (string, error) {
-	var key strings.Builder
-	for i := 0; i < len(text); i++ {
-		c := text[i]
-		switch {
-		case c == '"':
-			return key.String(), atEnd(text[i+1:])
-		case c == '%':
-			if i+2 >= len(text) {
-				return "", errors.New("unterminated string")
-			}
-			high, low := hexDigit(text[i+1]), hexDigit(text[i+2])
-			if high < 0 || low < 0 {
-				return "", errors.New("percent sign must be followed by two lowercase hex digits")
-			}
-			key.WriteByte(byte(high<<4 | low))
-			i += 2
-		case !printable(c):
-			return "", fmt.Errorf("invalid byte 0x%02x", c)
-		default:
-			key.WriteByte(c)
-		}
-	}
-	return "", errors.New("unterminated string")
-}
-
-// parseBare parses an unquoted key, which many clients send. It rejects commas
-// and semicolons, which indicate merged headers or parameters.
-func parseBare(text string) (string, error) {
-	for i := range len(text) {
-		if c := text[i]; !printable(c) || strings.IndexByte(` ",;\`, c) >= 0 {
-			return "", fmt.Errorf("invalid byte 0x%02x in unquoted key", c)
-		}
-	}
-	return text, nil
-}
-
-func atEnd(rest string) error {
-	if rest != "" {
-		return fmt.Errorf("%d bytes after the string", len(rest))
-	}
-	return nil
-}
-
-func printable(c byte) bool { return 0x20 <= c && c <= 0x7e }
-
-// hexDigit returns the value of a lowercase hex digit, or -1.
-func hexDigit(c byte) int { return strings.IndexByte("0123456789abcdef", c) }
-
-// formatKey encodes a key as a string if it is printable ASCII, and as a display
-// string otherwise.
-func formatKey(key token.IdempotencyKey) string {
-	plain := true
-	for i := range len(key) {
-		plain = plain && printable(key[i])
-	}
-	var text strings.Builder
-	if plain {
-		text.WriteByte('"')
-		for i := range len(key) {
-			if key[i] == '"' || key[i] == '\\' {
-				text.WriteByte('\\')
-			}
-			text.WriteByte(key[i])
-		}
-	} else {
-		text.WriteString(`%"`)
-		for i := range len(key) {
-			if c := key[i]; !printable(c) || c == '%' || c == '"' {
-				fmt.Fprintf(&text, "%%%02x", c)
-			} else {
-				text.WriteByte(c)
-			}
-		}
-	}
-	text.WriteByte('"')
-	return text.String()
 }
 
 // ByPath returns a [Config.Resource] function that names a resource by the first
@@ -260,22 +105,3 @@ func checkPath(path string) error {
 // backslash as a slash, Java servlets end a segment at a semicolon, and a percent
 // sign may be decoded twice.
 func ambiguous(r rune) bool { return strings.ContainsRune(`\;%`, r) || unicode.IsControl(r) }
-
-// Fingerprint is the SHA-256 hash of a request's method, path, query and body. It
-// excludes headers, because a retry may use another route or other credentials.
-type Fingerprint [sha256.Size]byte
-
-// fingerprintOf prefixes each part with its length to keep the input unambiguous.
-// Fingerprints are stored, so the computation must not change.
-func fingerprintOf(r *http.Request, body []byte) Fingerprint {
-	hash := sha256.New()
-	for _, part := range [][]byte{
-		[]byte(r.Method), []byte(r.URL.EscapedPath()), []byte(r.URL.RawQuery), body,
-	} {
-		var length [8]byte
-		binary.BigEndian.PutUint64(length[:], uint64(len(part)))
-		hash.Write(length[:])
-		hash.Write(part)
-	}
-	return Fingerprint(hash.Sum(nil))
-}

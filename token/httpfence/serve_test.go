@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"runtime"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -29,7 +28,7 @@ func TestHandler_ReceivesBufferedRequest(t *testing.T) {
 		_, _ = io.WriteString(w, r.Header.Get("X-Own")+" "+r.Header.Get(httpfence.TokenHeader)+" "+string(body))
 	})
 	require.Equal(t, "mine 5 text", s.do(call{token: 5, body: "text", header: http.Header{"X-Own": {"mine"}}}).body)
-	chunked := rawHeadOnly + "Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n"
+	chunked := rawHead + "Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n"
 	require.Equal(t, " 5 abc", s.raw(chunked, false).body)
 }
 
@@ -37,11 +36,10 @@ func TestHandler_CompletesAfterClientDisconnect(t *testing.T) {
 	entered, disconnected := make(chan struct{}), make(chan struct{})
 	finished := make(chan error, 1)
 	s := newService(t, httpfence.Config{})
-	guarded := s.guard.Wrap(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	guarded := s.guard.Wrap(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		close(entered)
 		<-disconnected
 		finished <- r.Context().Err()
-		_, _ = io.WriteString(w, "done")
 	}))
 	s.listen(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		context.AfterFunc(r.Context(), func() { // runs when the client disconnects
@@ -56,16 +54,13 @@ func TestHandler_CompletesAfterClientDisconnect(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	clientErr := make(chan error, 1)
 	go func() {
-		_, err := s.try(ctx, call{token: 5, key: "a"})
+		_, err := s.try(ctx, call{token: 5})
 		clientErr <- err
 	}()
 	await(t, entered)
 	cancel()
 	require.ErrorIs(t, await(t, clientErr), context.Canceled)
 	require.NoError(t, await(t, finished))
-	again := s.do(call{token: 5, key: "a"})
-	require.Equal(t, "done", again.body)
-	require.Equal(t, "true", again.header.Get(httpfence.ReplayedHeader))
 }
 
 func TestHandler_Timeout(t *testing.T) {
@@ -75,169 +70,47 @@ func TestHandler_Timeout(t *testing.T) {
 			w.WriteHeader(http.StatusGatewayTimeout)
 		}
 	})
-	for _, key := range []string{"", "a", "a"} {
-		require.Equal(t, http.StatusGatewayTimeout, s.do(call{token: 5, key: key}).status)
-	}
+	require.Equal(t, http.StatusGatewayTimeout, s.do(call{token: 5}).status)
 }
 
-func TestHandler_PanicLeavesOutcomeUnknown(t *testing.T) {
-	var runs atomic.Int64
-	s := serve(t, httpfence.Config{}, func(w http.ResponseWriter, r *http.Request) {
-		runs.Add(1)
-		_, _ = io.WriteString(w, "half")
-		switch r.URL.Query().Get("mode") {
-		case "abort":
-			panic(http.ErrAbortHandler)
-		case "exit":
-			runtime.Goexit()
-		case "panic":
-			panic("a fault")
-		}
-	})
-	for i, mode := range []string{"panic", "abort", "exit"} {
-		t.Run(mode, func(t *testing.T) {
-			before, low := runs.Load(), token.Token(10*(i+1))
-			c := call{token: low + 1, key: mode, path: "/documents/7?mode=" + mode}
-			_, err := s.try(context.Background(), c)
-			require.Error(t, err)
-			require.Equal(t, low+1, s.highest("/documents/7"))
-			for _, retry := range []token.Token{low + 1, low, low + 3} {
-				c.token = retry
-				problem := s.do(c).requireProblem(t, 409, "outcome-unknown")
-				require.Equal(t, httpfence.OutcomeUnknown, problem.Outcome)
-				require.ErrorIs(t, problem, token.ErrUnknownOutcome)
-				require.NotErrorIs(t, problem, token.ErrStale)
-			}
-			require.Equal(t, low+3, s.highest("/documents/7"))
-			require.Equal(t, before+1, runs.Load())
-
-			// The resource is unlocked, and both a new key and Prune allow progress.
-			require.Equal(t, 200, s.do(call{token: low + 3, key: mode + "-again"}).status)
-			require.NoError(t, s.guard.Prune(context.Background(), "/documents/7", token.IdempotencyKey(mode)))
-			_, err = s.try(context.Background(), c)
-			require.Error(t, err)
-			require.Equal(t, before+3, runs.Load())
-		})
-	}
-}
-
-// net/http retries a request with an Idempotency-Key when a reused connection
-// breaks.
-func TestHandler_RunsOnceDespiteTransportRetry(t *testing.T) {
-	var runs atomic.Int64
-	s := serve(t, httpfence.Config{}, func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get(httpfence.IdempotencyKeyHeader) != "" {
-			runs.Add(1)
-			panic(http.ErrAbortHandler)
-		}
-	})
-	s.server.Client().Transport.(*http.Transport).DisableKeepAlives = false
-	require.Equal(t, 200, s.do(call{token: 5}).status)
-	s.do(call{token: 5, key: "a"}).requireProblem(t, 409, "outcome-unknown") // the response to the retry
-	require.EqualValues(t, 1, runs.Load())
-}
-
-func TestHandler_PanicAbortsStreamedResponse(t *testing.T) {
-	s := serve(t, httpfence.Config{MaxResponseBytes: 10}, func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(w, strings.Repeat("x", 10_000))
-		panic(http.ErrAbortHandler)
-	})
-	_, err := s.try(context.Background(), call{token: 5, key: "a"})
-	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
-	s.do(call{token: 5, key: "a"}).requireProblem(t, 409, "outcome-unknown")
-}
-
-func TestConfig_IdempotentAllowsRerun(t *testing.T) {
-	var runs atomic.Int64
-	s := serve(t, httpfence.Config{
-		Idempotent: func(r *http.Request) bool { return r.Method == http.MethodPut },
-	}, func(w http.ResponseWriter, _ *http.Request) {
-		if runs.Add(1) == 1 {
-			panic(http.ErrAbortHandler)
-		}
-		_, _ = io.WriteString(w, "done")
-	})
-	c := call{method: "PUT", token: 5, key: "a"}
-	_, err := s.try(context.Background(), c)
-	require.Error(t, err)
-	c.token = 4
-	s.do(c).requireProblem(t, 409, "outcome-unknown") // a stale retry does not run
-	c.token = 6
-	first := s.do(c)
-	require.Equal(t, "done", first.body)
-	require.Equal(t, "6", first.header.Get(httpfence.TokenHeader))
-	require.Equal(t, "6", s.do(c).header.Get(httpfence.TokenHeader))
-	require.EqualValues(t, 2, runs.Load())
-}
-
-func TestOutcome_ControlsRetries(t *testing.T) {
-	var runs atomic.Int64
-	cfg := httpfence.Config{Outcome: func(status int, header http.Header) httpfence.Outcome {
-		if status == http.StatusTooManyRequests && header.Get("Retry-After") != "" {
-			return httpfence.OutcomeNotApplied
-		}
-		return httpfence.OutcomeApplied
-	}}
-	s := serve(t, cfg, func(w http.ResponseWriter, r *http.Request) {
-		runs.Add(1)
-		switch r.URL.Query().Get("set") {
-		case "unknown":
-			httpfence.SetOutcome(r.Context(), httpfence.OutcomeNotApplied)
-			httpfence.SetOutcome(r.Context(), httpfence.OutcomeUnknown)
-		case "not":
-			httpfence.SetOutcome(r.Context(), httpfence.OutcomeNotApplied)
-		case "applied":
-			httpfence.SetOutcome(r.Context(), httpfence.OutcomeApplied)
-		}
-		w.Header().Set("Retry-After", "1")
-		w.WriteHeader(http.StatusTooManyRequests)
-	})
-	for _, tc := range []struct {
-		set         string
-		runs        int64
-		retryStatus int
-	}{
-		{"", 2, 429}, // Config.Outcome applies
-		{"not", 2, 429},
-		{"applied", 1, 429},
-		{"unknown", 1, 409}, // the last SetOutcome wins
+func TestHandler_PanicKeepsFenceAndUnlocks(t *testing.T) {
+	for name, fail := range map[string]func(){
+		"panic": func() { panic("a fault") },
+		"abort": func() { panic(http.ErrAbortHandler) },
+		"exit":  runtime.Goexit,
 	} {
-		t.Run("set="+tc.set, func(t *testing.T) {
-			runs.Store(0)
-			c := call{token: 5, key: "op" + tc.set, path: "/documents/7?set=" + tc.set}
-			require.Equal(t, 429, s.do(c).status)
-			require.Equal(t, token.Token(5), s.highest("/documents/7"))
-			require.Equal(t, tc.retryStatus, s.do(c).status)
-			require.Equal(t, tc.runs, runs.Load())
+		t.Run(name, func(t *testing.T) {
+			s := serve(t, httpfence.Config{MaxRequests: 1}, func(w http.ResponseWriter, r *http.Request) {
+				if r.Header.Get(httpfence.TokenHeader) == "5" {
+					_, _ = io.WriteString(w, strings.Repeat("x", 10_000)) // more than the server buffers
+					fail()
+				}
+			})
+			_, err := s.try(t.Context(), call{token: 5})
+			require.ErrorIs(t, err, io.ErrUnexpectedEOF)
+			s.do(call{token: 4}).requireProblem(t, 412, "stale-token")
+			require.Equal(t, 200, s.do(call{token: 6}).status)
 		})
 	}
-	httpfence.SetOutcome(context.Background(), httpfence.OutcomeNotApplied) // must not panic
 }
 
 func TestHandler_StalledClientReleasesLock(t *testing.T) {
 	testutil.Integration(t)
-	big := strings.Repeat("x", 8<<20)
-	for _, key := range []string{"", "Idempotency-Key: a\r\n"} {
-		cfg := httpfence.Config{HandlerTimeout: 10 * time.Millisecond, MaxResponseBytes: 4 << 20}
-		s := serve(t, cfg, func(w http.ResponseWriter, r *http.Request) {
-			if r.Header.Get(httpfence.TokenHeader) == "5" {
-				_, _ = io.WriteString(w, big)
-			}
-		})
-		conn := s.dial()
-		_, err := io.WriteString(conn, rawHeadOnly+key+"Content-Length: 0\r\n\r\n")
-		require.NoError(t, err)
-		_, err = bufio.NewReader(conn).ReadString('\n') // the handler is running
-		require.NoError(t, err)
-		require.Equal(t, 200, s.do(call{token: 6}).status)
-	}
+	s := serve(t, httpfence.Config{HandlerTimeout: 10 * time.Millisecond}, func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get(httpfence.TokenHeader) == "5" {
+			_, _ = io.WriteString(w, strings.Repeat("x", 8<<20))
+		}
+	})
+	conn := s.dial()
+	_, err := io.WriteString(conn, rawHead+"Content-Length: 0\r\n\r\n")
+	require.NoError(t, err)
+	_, err = bufio.NewReader(conn).ReadString('\n') // the handler is running
+	require.NoError(t, err)
+	require.Equal(t, 200, s.do(call{token: 6}).status)
 }
 
-// Raw request prefixes, without and with an idempotency key.
-const (
-	rawHeadOnly = "POST /documents/7 HTTP/1.1\r\nHost: h\r\nFencing-Token: 5\r\n"
-	rawHead     = rawHeadOnly + "Idempotency-Key: a\r\n"
-)
+// rawHead is the start of a request.
+const rawHead = "POST /documents/7 HTTP/1.1\r\nHost: h\r\nFencing-Token: 5\r\n"
 
 func TestBody_Limits(t *testing.T) {
 	var handler echoHandler
@@ -256,8 +129,7 @@ func TestBody_Limits(t *testing.T) {
 		{"invalid chunk", chunked + "zz\r\nabc\r\n", false, 400, "invalid-request"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			problem := s.raw(tc.bytes, tc.closeWrite).requireProblem(t, tc.status, tc.kind)
-			require.Equal(t, httpfence.OutcomeNotApplied, problem.Outcome)
+			s.raw(tc.bytes, tc.closeWrite).requireProblem(t, tc.status, tc.kind)
 			require.Zero(t, s.highest("/documents/7"))
 			require.Zero(t, handler.runs.Load())
 		})
@@ -272,7 +144,7 @@ func TestGuard_RejectsRequestSmuggling(t *testing.T) {
 		"two lengths":        rawHead + "Content-Length: 1\r\nContent-Length: 2\r\n\r\nab",
 		"unknown encoding":   rawHead + "Content-Length: 1\r\nTransfer-Encoding: xchunked\r\n\r\na",
 		"space before colon": strings.Replace(rawHead, "Fencing-Token:", "Fencing-Token :", 1) + "Content-Length: 0\r\n\r\n",
-		"zero byte in key":   strings.Replace(rawHead, "Key: a", "Key: a\x00", 1) + "Content-Length: 0\r\n\r\n",
+		"zero byte in token": strings.Replace(rawHead, "Token: 5", "Token: 5\x00", 1) + "Content-Length: 0\r\n\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
 			conn := s.dial()
@@ -345,7 +217,7 @@ func TestBody_SlowClient(t *testing.T) {
 		conn := s.dial()
 		reader := bufio.NewReader(conn)
 		for i := range 3 {
-			_, err := fmt.Fprintf(conn, rawHeadOnly+"Content-Length: 1\r\n\r\n%d", i)
+			_, err := fmt.Fprintf(conn, rawHead+"Content-Length: 1\r\n\r\n%d", i)
 			require.NoError(t, err)
 			resp, err := http.ReadResponse(reader, nil)
 			require.NoError(t, err)
@@ -356,83 +228,28 @@ func TestBody_SlowClient(t *testing.T) {
 	})
 }
 
-// Each store call fails in turn, before or after taking effect. The reported
-// outcome must be accurate, and an applied operation must not run twice.
-func TestStoreFailure_OutcomeIsAccurate(t *testing.T) {
-	for _, tc := range []struct {
-		name    string
-		call    call
-		outcome httpfence.Outcome // set by the handler
-	}{
-		{"applied", call{token: 5, key: "a", body: "x"}, httpfence.OutcomeApplied},
-		{"not applied", call{token: 5, key: "a", body: "x"}, httpfence.OutcomeNotApplied},
-		{"no key", call{token: 5, body: "x"}, httpfence.OutcomeApplied},
-		{"read", call{method: "GET", token: 5}, httpfence.OutcomeApplied},
-	} {
-		for _, after := range []bool{false, true} {
-			t.Run(fmt.Sprintf("%s/after=%v", tc.name, after), func(t *testing.T) {
-				failures := 0
-				for n := 1; ; n++ {
-					var runs atomic.Int64
-					var log testutil.Buffer
-					cfg := httpfence.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}
-					s := serve(t, cfg, func(w http.ResponseWriter, r *http.Request) {
-						runs.Add(1)
-						httpfence.SetOutcome(r.Context(), tc.outcome)
-						_, _ = io.WriteString(w, "done")
-					})
-					s.store.failNth(n, after)
-					first := s.do(tc.call)
-					hit := s.store.hit()
-					s.store.failNth(0, false)
-					if !hit {
-						require.Equal(t, 200, first.status)
-						require.Empty(t, log.String())
-						require.Positive(t, failures)
-						return
-					}
-					failures++
-					require.Contains(t, log.String(), "disk failure at call "+fmt.Sprint(n))
-					require.NotNil(t, first.problem, "an unstored response must not be sent")
-					require.NotContains(t, first.problem.Detail, "disk", "store errors must not reach clients")
-					switch first.problem.Outcome {
-					case httpfence.OutcomeNotApplied:
-						first.requireProblem(t, 503, "store-unavailable")
-						require.Zero(t, runs.Load())
-					case httpfence.OutcomeUnknown:
-						first.requireProblem(t, 500, "outcome-unknown")
-						require.EqualValues(t, 1, runs.Load())
-					default:
-						t.Fatalf("outcome %s", first.problem.Outcome)
-					}
-					before := runs.Load()
-					again := s.do(tc.call)
-					switch {
-					case again.problem != nil: // the record is pending
-						again.requireProblem(t, 409, "outcome-unknown")
-						require.Equal(t, before, runs.Load())
-					case again.header.Get(httpfence.ReplayedHeader) != "":
-						require.Equal(t, before, runs.Load())
-						require.EqualValues(t, 1, before)
-					default:
-						allowed := before == 0 || tc.outcome == httpfence.OutcomeNotApplied
-						require.True(t, allowed, "run again after an outcome of %s", first.problem.Outcome)
-					}
-				}
+// The Load and the Save of a request fail in turn, the latter before or after taking effect.
+func TestStoreFailure_HandlerDoesNotRun(t *testing.T) {
+	for _, method := range []string{"POST", "GET"} {
+		for _, fault := range []struct {
+			call  int
+			after bool
+		}{{1, false}, {2, false}, {2, true}} {
+			t.Run(fmt.Sprint(method, fault), func(t *testing.T) {
+				var handler echoHandler
+				var log testutil.Buffer
+				s := serve(t, httpfence.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}, handler.ServeHTTP)
+				s.store.failNth(fault.call, fault.after)
+				problem := s.do(call{method: method, token: 5}).requireProblem(t, 503, "store-unavailable")
+				require.Zero(t, handler.runs.Load())
+				require.Contains(t, log.String(), storeFault{fault.call}.Error())
+				require.NotContains(t, problem.Detail, "disk", "store errors must not reach clients")
+
+				require.Equal(t, 200, s.do(call{method: method, token: 5}).status)
+				require.Equal(t, token.Token(5), s.highest("/documents/7"))
 			})
 		}
 	}
-}
-
-func TestStoreFailure_AbortsStreamedResponse(t *testing.T) {
-	s := serve(t, httpfence.Config{MaxResponseBytes: 10}, func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(w, strings.Repeat("x", 10_000))
-	})
-	s.store.failNth(3, false) // the Save of the response
-	_, err := s.try(context.Background(), call{token: 5, key: "a"})
-	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
-	s.store.failNth(0, false)
-	s.do(call{token: 5, key: "a"}).requireProblem(t, 409, "outcome-unknown")
 }
 
 func TestStoreFailure_ReturnedByMethods(t *testing.T) {
@@ -442,7 +259,6 @@ func TestStoreFailure_ReturnedByMethods(t *testing.T) {
 	for n, call := range []func() error{
 		func() error { _, err := s.guard.Highest(ctx, "a"); return err },
 		func() error { return s.guard.Accept(ctx, w) },
-		func() error { return s.guard.Prune(ctx, "a", "op") },
 	} {
 		s.store.failNth(1, false)
 		err := call()
@@ -460,7 +276,6 @@ func TestSharedRead_Rejections(t *testing.T) {
 	shared := func(values ...string) http.Header { return http.Header{httpfence.SharedHeader: values} }
 	for _, c := range []call{
 		{method: "POST", token: 5, header: shared("true")},
-		{method: "GET", token: 5, header: shared("true"), key: "a"},
 		{method: "GET", token: 5, header: shared("false")},
 		{method: "GET", token: 5, header: shared("true", "true")},
 	} {

@@ -1,111 +1,147 @@
-package httpfence_test
+package httpfence
 
 import (
-	"context"
+	"bufio"
+	"bytes"
+	"errors"
 	"fmt"
-	"strings"
+	"io"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/httpfence"
-	"github.com/palisade-go/palisade/token/httpfence/internal/storetest"
 )
 
-func newMemory(t testing.TB, cfg httpfence.MemoryConfig) *httpfence.MemoryStore {
+func requireFence(t *testing.T, s Store, resource string, want token.Token) {
 	t.Helper()
-	m, err := httpfence.NewMemoryStore(cfg)
+	got, err := s.Load(t.Context(), resource)
 	require.NoError(t, err)
-	return m
+	require.Equal(t, want, got)
 }
 
-func TestMemoryStore_Conformance(t *testing.T) {
-	storetest.Run(t, func(t *testing.T) httpfence.Store {
-		return newMemory(t, httpfence.MemoryConfig{MaxIdempotencyKeys: storetest.MaxIdempotencyKeys})
-	})
+func TestMemoryStore_Full(t *testing.T) {
+	s := &MemoryStore{MaxResources: 1}
+	require.NoError(t, s.Save(t.Context(), "a", 5))
+	require.ErrorIs(t, s.Save(t.Context(), "b", 5), ErrFull)
+	require.NoError(t, s.Save(t.Context(), "a", 6))
+	requireFence(t, s, "a", 6)
+	requireFence(t, s, "b", 0)
 }
 
-func TestMemoryStore_Limits(t *testing.T) {
-	ctx := context.Background()
-	t.Run("size stays bounded", func(t *testing.T) {
-		m := newMemory(t, httpfence.MemoryConfig{MaxIdempotencyKeys: 4, MaxResources: 3, MaxResponseBytes: 1000})
-		for i := range 2000 {
-			record := storetest.Pending(1, byte(i))
-			key, resource := token.IdempotencyKey(fmt.Sprint(i)), fmt.Sprint(i%3)
-			require.NoError(t, m.Save(ctx, resource, httpfence.Change{Highest: 1, IdempotencyKey: key, Record: record}))
-			record.Response = &httpfence.Response{Status: 200, Body: []byte(strings.Repeat("x", i%300))}
-			require.NoError(t, m.Save(ctx, resource, httpfence.Change{IdempotencyKey: key, Record: record}))
-			counts := m.Counts()
-			require.LessOrEqual(t, counts.Resources, 3)
-			require.LessOrEqual(t, counts.IdempotencyKeys, 12)
-			require.LessOrEqual(t, counts.ResponseBytes, int64(1000))
-		}
-		require.Equal(t, 12, m.Counts().IdempotencyKeys)
-		for i := range 2000 {
-			require.NoError(t, m.Save(ctx, fmt.Sprint(i%3), httpfence.Change{IdempotencyKey: token.IdempotencyKey(fmt.Sprint(i))}))
-		}
-		require.Equal(t, httpfence.Counts{Resources: 3}, m.Counts())
-	})
-	t.Run("oversized response keeps its status", func(t *testing.T) {
-		m := newMemory(t, httpfence.MemoryConfig{MaxResponseBytes: 10})
-		for key, body := range map[token.IdempotencyKey]string{"fits": "0123456789", "not": "x"} {
-			record := storetest.Pending(1, 1)
-			record.Response = &httpfence.Response{Status: 202, Body: []byte(body)}
-			if key == "not" {
-				record.Response.Header = map[string][]string{"Name": {"0123456"}}
-				record.Response.Body = nil
-			}
-			require.NoError(t, m.Save(ctx, string(key), httpfence.Change{IdempotencyKey: key, Record: record}))
-		}
-		state, err := m.Load(ctx, "fits", "fits")
-		require.NoError(t, err)
-		first := state.Record.Response
-		state, err = m.Load(ctx, "not", "not")
-		require.NoError(t, err)
-		second := state.Record.Response
-		require.True(t, first.Omitted != second.Omitted, "exactly one response fits")
-		require.Equal(t, 202, first.Status)
-		require.Equal(t, 202, second.Status)
-	})
-	t.Run("full store rejects new resources", func(t *testing.T) {
-		m := newMemory(t, httpfence.MemoryConfig{MaxResources: 2})
-		require.NoError(t, m.Save(ctx, "a", httpfence.Change{Highest: 1}))
-		require.NoError(t, m.Save(ctx, "b", httpfence.Change{Highest: 1}))
-		require.ErrorIs(t, m.Save(ctx, "c", httpfence.Change{Highest: 1}), httpfence.ErrFull)
-		require.NoError(t, m.Save(ctx, "a", httpfence.Change{Highest: 2}))
-		state, err := m.Load(ctx, "c", "")
-		require.NoError(t, err)
-		require.Zero(t, state)
-	})
-}
-
-func TestMemoryStore_Defaults(t *testing.T) {
-	testutil.Integration(t)
-	ctx := context.Background()
-	m := newMemory(t, httpfence.MemoryConfig{})
-	for i := range 65 {
-		change := httpfence.Change{IdempotencyKey: token.IdempotencyKey(fmt.Sprint(i)), Record: storetest.Pending(1, 1)}
-		require.NoError(t, m.Save(ctx, "a", change))
-	}
-	require.Equal(t, 64, m.Counts().IdempotencyKeys)
-	for i := range 9999 {
-		require.NoError(t, m.Save(ctx, fmt.Sprint(i), httpfence.Change{Highest: 1}))
-	}
-	require.ErrorIs(t, m.Save(ctx, "one more", httpfence.Change{Highest: 1}), httpfence.ErrFull)
-	big := storetest.Pending(1, 1)
-	big.Response = &httpfence.Response{Status: 200, Body: make([]byte, 64<<20+1)}
-	require.NoError(t, m.Save(ctx, "a", httpfence.Change{IdempotencyKey: "big", Record: big}))
-	state, err := m.Load(ctx, "a", "big")
+func openDisk(t *testing.T, dir string) *DiskStore {
+	t.Helper()
+	s, err := OpenDiskStore(dir)
 	require.NoError(t, err)
-	require.True(t, state.Record.Response.Omitted)
+	t.Cleanup(func() { require.NoError(t, s.Close()) })
+	return s
 }
 
-func TestMemoryStore_InvalidConfig(t *testing.T) {
-	_, err := httpfence.NewMemoryStore(httpfence.MemoryConfig{MaxResources: -1, MaxIdempotencyKeys: -2, MaxResponseBytes: -3})
-	require.ErrorIs(t, err, token.ErrInvalid)
-	for _, field := range []string{"MaxResources is -1", "MaxIdempotencyKeys is -2", "MaxResponseBytes is -3"} {
-		require.ErrorContains(t, err, field)
+func TestOpenDiskStore_RequiresDirectory(t *testing.T) {
+	_, err := OpenDiskStore(filepath.Join(t.TempDir(), "mistyped"))
+	require.ErrorIs(t, err, fs.ErrNotExist)
+}
+
+func TestOpenDiskStore_SyncsDirectory(t *testing.T) {
+	dir := t.TempDir()
+	errSync := errors.New("injected failure")
+	_, err := openDiskStore(dir, func(synced string) error {
+		require.Equal(t, dir, synced)
+		return errSync
+	})
+	require.ErrorIs(t, err, errSync)
+	openDisk(t, dir) // the failed call has unlocked it
+}
+
+func TestDiskStore_HasOneUser(t *testing.T) {
+	dir := t.TempDir()
+	first := openDisk(t, dir)
+	_, err := OpenDiskStore(dir)
+	require.ErrorIs(t, err, ErrInUse)
+
+	require.NoError(t, first.Close())
+	second := openDisk(t, dir)
+	require.ErrorIs(t, first.Save(t.Context(), "a", 5), fs.ErrClosed)
+	_, err = first.Load(t.Context(), "a")
+	require.ErrorIs(t, err, fs.ErrClosed)
+	requireFence(t, second, "a", 0)
+}
+
+// The test runs itself in a child process, which raises a fence until it is killed.
+func TestDiskStore_SurvivesKill(t *testing.T) {
+	const dirVariable = "HTTPFENCE_TEST_DIR"
+	if dir := os.Getenv(dirVariable); dir != "" {
+		s := openDisk(t, dir)
+		for fence := token.Token(1); ; fence++ {
+			require.NoError(t, s.Save(t.Context(), "a", fence))
+			fmt.Println(fence)
+		}
 	}
+	dir := t.TempDir()
+	child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
+	child.Env = append(os.Environ(), dirVariable+"="+dir)
+	stdout, err := child.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, child.Start())
+	output := bufio.NewReader(stdout)
+	_, err = output.Peek(1)
+	require.NoError(t, err)
+	_, err = OpenDiskStore(dir)
+	require.ErrorIs(t, err, ErrInUse)
+
+	require.NoError(t, child.Process.Kill())
+	lines, err := io.ReadAll(output)
+	require.NoError(t, err)
+	require.Error(t, child.Wait())
+	saved := token.Token(bytes.Count(lines, []byte("\n")))
+	fence, err := openDisk(t, dir).Load(t.Context(), "a")
+	require.NoError(t, err)
+	require.Contains(t, []token.Token{saved, saved + 1}, fence)
+}
+
+func TestDiskStore_FailedSaveIsNotLoaded(t *testing.T) {
+	s := openDisk(t, t.TempDir())
+	require.NoError(t, s.Save(t.Context(), "a", 33))
+	errSync := errors.New("injected failure to sync the directory")
+	s.writeFile = func(path string, data []byte, perm fs.FileMode) error {
+		require.NoError(t, osutil.WriteFile(path, data, perm))
+		return errSync
+	}
+	for range 2 {
+		require.ErrorIs(t, s.Save(t.Context(), "a", 34), errSync)
+		requireFence(t, s, "a", 33)
+	}
+	s.writeFile = osutil.WriteFile
+	require.NoError(t, s.Save(t.Context(), "a", 34))
+	requireFence(t, s, "a", 34)
+}
+
+func TestDiskStore_DetectsDamage(t *testing.T) {
+	s := openDisk(t, t.TempDir())
+	intact := encodeFence("a", 34)
+	damaged := [][]byte{encodeFence("b", 34)}
+	for i := range intact {
+		flipped := bytes.Clone(intact)
+		flipped[i] ^= 1
+		damaged = append(damaged, flipped, intact[:i])
+	}
+	for _, data := range damaged {
+		require.NoError(t, os.WriteFile(s.path("a"), data, osutil.PrivateFileMode))
+		_, err := s.Load(t.Context(), "a")
+		require.ErrorIs(t, err, ErrCorrupt, "%q", data)
+	}
+	requireFence(t, s, "b", 0)
+}
+
+func TestDiskStore_RelativeDirSurvivesChdir(t *testing.T) {
+	t.Chdir(t.TempDir())
+	s := openDisk(t, ".")
+	require.NoError(t, s.Save(t.Context(), "a", 5))
+	t.Chdir(t.TempDir())
+	requireFence(t, s, "a", 5)
 }

@@ -23,13 +23,12 @@ type Lease interface {
 	Context() context.Context
 }
 
-// Transport is an [http.RoundTripper] that adds a lease's token to each request,
-// and the key from [WithIdempotencyKey] to each write. When the lease ends, it
-// cancels active requests, including reads of their bodies, and rejects new ones.
+// Transport is an [http.RoundTripper] that adds a lease's token to each request. When the lease
+// ends, it cancels active requests, including reads of their bodies, and rejects new ones.
 //
-// It returns [token.ErrInvalid] without sending if the token or key is invalid,
-// if a header it would add is already set, or if the request was redirected to
-// another scheme, host or port, where the token would not be checked.
+// It returns [token.ErrInvalid] without sending if the token is invalid, if the request already
+// has one, or if the request was redirected to another scheme, host or port, where the token would
+// not be checked.
 //
 // If a write fails after it may have reached the server, the error wraps
 // [token.ErrUnknownOutcome]. A guard's rejection is a normal response; use
@@ -43,14 +42,6 @@ type Transport struct {
 	// then checks reads without raising the fence, and rejects writes. Without it, a
 	// read makes the tokens of earlier concurrent readers stale.
 	Shared bool
-}
-
-type idempotencyContextKey struct{}
-
-// WithIdempotencyKey returns a context that makes [Transport] send key with each
-// write. Requests with a safe method, such as GET, are sent without it.
-func WithIdempotencyKey(ctx context.Context, key token.IdempotencyKey) context.Context {
-	return context.WithValue(ctx, idempotencyContextKey{}, key)
 }
 
 // RoundTrip implements http.RoundTripper.
@@ -108,30 +99,17 @@ func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
 	if len(req.Header.Values(TokenHeader)) > 0 {
 		return nil, fmt.Errorf("%w: request already has a %s header", token.ErrInvalid, TokenHeader)
 	}
-	key, hasKey := req.Context().Value(idempotencyContextKey{}).(token.IdempotencyKey)
-	hasKey = hasKey && !safeMethod(req)
-	// The server names the resource. This placeholder only satisfies Validate.
-	w := token.Write{Resource: "resource", Token: t.Lease.Token(), IdempotencyKey: key}
-	if err := w.Validate(); err != nil {
-		return nil, err
+	fence := t.Lease.Token()
+	if !fence.Valid() {
+		return nil, fmt.Errorf("%w: Transport.Lease has token %s", token.ErrInvalid, fence)
 	}
 	out := req.Clone(req.Context())
 	if out.Header == nil {
 		out.Header = make(http.Header)
 	}
-	out.Header.Set(TokenHeader, w.Token.String())
+	out.Header.Set(TokenHeader, fence.String())
 	if t.Shared {
 		out.Header.Set(SharedHeader, "true")
-	}
-	if hasKey {
-		if key == "" {
-			return nil, fmt.Errorf("%w: empty idempotency key", token.ErrInvalid)
-		}
-		if len(req.Header.Values(IdempotencyKeyHeader)) > 0 {
-			return nil, fmt.Errorf("%w: %s set in both the header and the context",
-				token.ErrInvalid, IdempotencyKeyHeader)
-		}
-		out.Header.Set(IdempotencyKeyHeader, formatKey(key))
 	}
 	return out, nil
 }

@@ -49,41 +49,16 @@ func (s *recordingTransport) RoundTrip(r *http.Request) (*http.Response, error) 
 	return &http.Response{StatusCode: s.status, Header: http.Header{}, Body: http.NoBody}, nil
 }
 
-func TestTransport_AddsHeaders(t *testing.T) {
+func TestTransport_AddsToken(t *testing.T) {
 	base := &recordingTransport{status: 200}
 	transport := &httpfence.Transport{Base: base, Lease: newLease(t, 5)}
-	for _, tc := range []struct {
-		name, method string
-		key          token.IdempotencyKey
-		want         []string
-	}{
-		{"write", "POST", "", nil},
-		{"write with key", "POST", "bill 7", []string{`"bill 7"`}},
-		{"non-ASCII key", "DELETE", "für", []string{`%"f%c3%bcr"`}},
-		{"read omits key", "GET", "bill 7", nil},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
-			ctx := context.Background()
-			if tc.key != "" {
-				ctx = httpfence.WithIdempotencyKey(ctx, tc.key)
-			}
-			req := call{method: tc.method}.request(ctx, "http://service")
-			before := req.Header.Clone()
-			resp, err := transport.RoundTrip(req)
-			require.NoError(t, err)
-			require.NoError(t, resp.Body.Close())
-			require.Equal(t, before, req.Header, "the caller's request must not change")
-			require.Same(t, req, resp.Request)
-			got := base.requests[len(base.requests)-1]
-			require.Equal(t, []string{"5"}, got.Header.Values(httpfence.TokenHeader))
-			require.Equal(t, tc.want, got.Header.Values(httpfence.IdempotencyKeyHeader))
-		})
-	}
-	got := call{key: "own"}.request(context.Background(), "http://service")
-	resp, err := transport.RoundTrip(got)
+	req := call{}.request(t.Context(), "http://service")
+	resp, err := transport.RoundTrip(req)
 	require.NoError(t, err)
 	require.NoError(t, resp.Body.Close())
-	require.Equal(t, "own", base.requests[len(base.requests)-1].Header.Get(httpfence.IdempotencyKeyHeader))
+	require.Empty(t, req.Header, "the caller's request must not change")
+	require.Same(t, req, resp.Request)
+	require.Equal(t, http.Header{httpfence.TokenHeader: {"5"}}, base.requests[0].Header)
 }
 
 type trackedBody struct {
@@ -101,9 +76,6 @@ func TestTransport_RejectsBeforeSending(t *testing.T) {
 	ended.lose(errLost)
 	finished, cancel := context.WithCancel(context.Background())
 	cancel()
-	key := func(o token.IdempotencyKey) context.Context {
-		return httpfence.WithIdempotencyKey(context.Background(), o)
-	}
 	held := newLease(t, 5)
 	for _, tc := range []struct {
 		name  string
@@ -118,10 +90,6 @@ func TestTransport_RejectsBeforeSending(t *testing.T) {
 		{"zero token", newLease(t, 0), context.Background(), call{}, token.ErrInvalid},
 		{"other token in header", held, context.Background(), call{token: 4}, token.ErrInvalid},
 		{"same token in header", held, context.Background(), call{token: 5}, token.ErrInvalid},
-		{"two keys", held, key("a"), call{key: "a"}, token.ErrInvalid},
-		{"empty key", held, key(""), call{}, token.ErrInvalid},
-		{"long key", held, key(token.IdempotencyKey(strings.Repeat("a", 256))), call{}, token.ErrInvalid},
-		{"key not UTF-8", held, key("\xff"), call{}, token.ErrInvalid},
 		{"canceled context", held, finished, call{}, context.Canceled},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -218,7 +186,7 @@ func TestTransport_RejectsCrossHostRedirect(t *testing.T) {
 		case "/moved":
 			http.Redirect(w, r, "/documents/7", http.StatusPermanentRedirect)
 		default:
-			fmt.Fprint(w, r.Header.Get(httpfence.TokenHeader), " ", r.Header.Get(httpfence.IdempotencyKeyHeader))
+			fmt.Fprint(w, r.Header.Get(httpfence.TokenHeader))
 		}
 	}))
 	defer server.Close()
@@ -231,12 +199,11 @@ func TestTransport_RejectsCrossHostRedirect(t *testing.T) {
 		}
 	}
 	require.Empty(t, reached)
-	ctx := httpfence.WithIdempotencyKey(context.Background(), "a")
-	resp, err := client.Do(call{path: "/moved"}.request(ctx, server.URL))
+	resp, err := client.Do(call{path: "/moved"}.request(t.Context(), server.URL))
 	require.NoError(t, err)
 	r, err := read(resp)
 	require.NoError(t, err)
-	require.Equal(t, `5 "a"`, r.body, "same-origin redirects keep the headers")
+	require.Equal(t, "5", r.body, "same-origin redirects keep the token")
 }
 
 func TestTransport_RejectsSchemeOrPortChange(t *testing.T) {

@@ -23,14 +23,14 @@ func TestGuard_RejectedTokenChangesNothing(t *testing.T) {
 		return nil
 	}
 	s := serve(t, httpfence.Config{Verify: verify}, func(http.ResponseWriter, *http.Request) {})
-	require.Equal(t, 200, s.do(call{token: 5, key: "done"}).status)
-	for _, c := range []call{{}, {key: "new"}, {key: "done"}, {method: "GET"}, {path: "/documents/new"}} {
+	require.Equal(t, 200, s.do(call{token: 5}).status)
+	for _, c := range []call{{}, {method: "GET"}, {path: "/documents/new"}} {
 		c.token = token.Max
 		s.do(c).requireProblem(t, 400, "rejected-token")
 	}
 	require.ErrorIs(t, s.guard.Accept(t.Context(), token.Write{Resource: "/documents/7", Token: token.Max}), token.ErrInvalid)
 	require.Zero(t, s.highest("/documents/new"))
-	require.Equal(t, 200, s.do(call{token: 5, key: "new"}).status)
+	require.Equal(t, 200, s.do(call{token: 5}).status)
 }
 
 func TestConfig_Verify(t *testing.T) {
@@ -47,12 +47,12 @@ func TestConfig_Verify(t *testing.T) {
 	require.Equal(t, 200, s.do(call{token: 5}).status)
 
 	result = fmt.Errorf("%w: not a holder", token.ErrInvalid)
-	require.Contains(t, s.do(call{token: 6, key: "a"}).requireProblem(t, 400, "rejected-token").Detail, "not a holder")
+	require.Contains(t, s.do(call{token: 6}).requireProblem(t, 400, "rejected-token").Detail, "not a holder")
 	result = errors.New("no quorum")
-	require.NotContains(t, s.do(call{token: 7, key: "a"}).requireProblem(t, 503, "store-unavailable").Detail, "quorum")
+	require.NotContains(t, s.do(call{token: 7}).requireProblem(t, 503, "store-unavailable").Detail, "quorum")
 	require.Equal(t, 1, runs)
 
-	require.Equal(t, 200, s.do(call{token: 5, key: "a"}).status)
+	require.Equal(t, 200, s.do(call{token: 5}).status)
 	s.do(call{token: 4}).requireProblem(t, 412, "stale-token")
 	require.Equal(t, []token.Token{5, 6, 7}, verified, "only a token that raises the fence is verified")
 }
@@ -60,7 +60,7 @@ func TestConfig_Verify(t *testing.T) {
 func TestGuard_ResetFence(t *testing.T) {
 	const forged = 1_000_000
 	s := serve(t, httpfence.Config{}, func(http.ResponseWriter, *http.Request) {})
-	s.do(call{token: 5, key: "done"})
+	s.do(call{token: 5})
 	s.do(call{token: forged})
 	s.do(call{token: 6}).requireProblem(t, 412, "stale-token")
 
@@ -68,7 +68,7 @@ func TestGuard_ResetFence(t *testing.T) {
 	require.ErrorIs(t, s.guard.ResetFence(t.Context(), token.Reset{Resource: reset.Resource, From: forged}), token.ErrInvalid)
 	require.NoError(t, s.guard.ResetFence(t.Context(), reset))
 	s.do(call{token: 6}).requireProblem(t, 412, "stale-token")
-	require.Equal(t, "true", s.do(call{token: 8, key: "done"}).header.Get(httpfence.ReplayedHeader))
+	require.Equal(t, 200, s.do(call{token: 8}).status)
 
 	require.ErrorIs(t, s.guard.ResetFence(t.Context(), reset), token.ErrFenceChanged)
 	require.Equal(t, token.Token(8), s.highest(reset.Resource))

@@ -1,4 +1,4 @@
-package storetest
+package httpfence_test
 
 import (
 	"bytes"
@@ -10,7 +10,6 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -18,14 +17,43 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/fencetest"
 	"github.com/palisade-go/palisade/token/httpfence"
 )
 
-// Lists is an unguarded HTTP service that appends entries to lists. The entry is
-// sent in a header, so that retries with different entries have the same
-// fingerprint. The zero value is ready to use.
-type Lists struct {
+func TestGuard_Conformance(t *testing.T) {
+	opts := fencetest.Options{NoIdempotencyKeys: true, KeepsFenceOfFailedWrite: true, Steps: fencetest.MinSteps}
+	t.Run("memory", func(t *testing.T) {
+		fencetest.Run(t, opts, func(t *testing.T) fencetest.Guard {
+			return serveLists(t, &httpfence.MemoryStore{}, &listService{})
+		})
+	})
+	t.Run("disk", func(t *testing.T) {
+		var dir string // of the present subtest
+		open := func(t *testing.T, service *listService) fencetest.Guard {
+			store, err := httpfence.OpenDiskStore(dir)
+			require.NoError(t, err)
+			t.Cleanup(func() { require.NoError(t, store.Close()) })
+			return serveLists(t, store, service)
+		}
+		opts.Reopen = func(t *testing.T, g fencetest.Guard) fencetest.Guard {
+			old := g.(*guardedLists)
+			old.server.Close()
+			require.NoError(t, old.store.(io.Closer).Close())
+			return open(t, old.lists)
+		}
+		fencetest.Run(t, opts, func(t *testing.T) fencetest.Guard {
+			dir = t.TempDir()
+			t.Cleanup(osutil.DisableSync(dir)) // for speed; the suite has no power losses
+			return open(t, &listService{})
+		})
+	})
+}
+
+// listService is an unguarded HTTP service that appends entries to lists. The zero value is ready to use.
+type listService struct {
 	mu    sync.Mutex
 	lists map[string][]string
 	// checked is the callback of the current ReadEntries call.
@@ -41,7 +69,7 @@ func resourceOf(r *http.Request) (string, error) { return r.URL.Query().Get("lis
 
 // ServeHTTP appends the entry, then fails if the entry starts with "fail". A GET
 // request returns the list instead.
-func (l *Lists) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (l *listService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	resource, _ := resourceOf(r)
 	if r.Header.Get(httpfence.SharedHeader) != "" {
 		(*l.checked.Load())()
@@ -68,20 +96,20 @@ func (l *Lists) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprint(w, len(l.lists[resource]))
 }
 
-// GuardedLists implements fencetest.Guard as an HTTP client of a guarded Lists.
-type GuardedLists struct {
-	lists  *Lists
+// guardedLists implements fencetest.Guard as an HTTP client of a guarded listService.
+type guardedLists struct {
+	lists  *listService
+	store  httpfence.Store
 	guard  *httpfence.Guard
 	server *httptest.Server
 	client http.RoundTripper
 }
 
-// Serve serves service behind a guard until Stop is called or the test ends.
-func Serve(t *testing.T, store httpfence.Store, service *Lists) *GuardedLists {
+// serveLists serves service behind a guard until the test ends.
+func serveLists(t *testing.T, store httpfence.Store, service *listService) *guardedLists {
 	t.Helper()
 	guard, err := httpfence.New(store, httpfence.Config{
 		Resource: resourceOf, MaxWaiters: 1000, MaxRequests: 1000,
-		Verify: func(context.Context, token.Write) error { return nil }, // the suite uses the highest token
 	})
 	require.NoError(t, err)
 	normal := guard.Wrap(service)
@@ -94,13 +122,7 @@ func Serve(t *testing.T, store httpfence.Store, service *Lists) *GuardedLists {
 		normal.ServeHTTP(w, r)
 	}))
 	t.Cleanup(server.Close)
-	return &GuardedLists{lists: service, guard: guard, server: server, client: server.Client().Transport}
-}
-
-// Stop closes the server and returns the service.
-func (g *GuardedLists) Stop() *Lists {
-	g.server.Close()
-	return g.lists
+	return &guardedLists{lists: service, store: store, guard: guard, server: server, client: server.Client().Transport}
 }
 
 // staticLease is a lease that never ends.
@@ -110,24 +132,21 @@ func (l staticLease) Token() token.Token     { return token.Token(l) }
 func (staticLease) Err() error               { return nil }
 func (staticLease) Context() context.Context { return context.Background() }
 
-func (g *GuardedLists) request(ctx context.Context, method string, w token.Write) (*http.Request, error) {
+func (g *guardedLists) request(ctx context.Context, method string, w token.Write) (*http.Request, error) {
 	return http.NewRequestWithContext(ctx, method, g.server.URL+"/?list="+url.QueryEscape(w.Resource), nil)
 }
 
 // Append implements fencetest.Guard.
-func (g *GuardedLists) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+func (g *guardedLists) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
 	return g.append(ctx, w, entry, nil)
 }
 
 // AppendStrict implements fencetest.Guard.
-func (g *GuardedLists) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+func (g *guardedLists) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
 	return g.append(ctx, w, entry, http.Header{strictHeader: {"1"}})
 }
 
-func (g *GuardedLists) append(ctx context.Context, w token.Write, entry string, header http.Header) (token.Receipt, error) {
-	if w.IdempotencyKey != "" {
-		ctx = httpfence.WithIdempotencyKey(ctx, w.IdempotencyKey)
-	}
+func (g *guardedLists) append(ctx context.Context, w token.Write, entry string, header http.Header) (token.Receipt, error) {
 	req, err := g.request(ctx, http.MethodPost, w)
 	if err != nil {
 		return token.Receipt{}, err
@@ -139,7 +158,7 @@ func (g *GuardedLists) append(ctx context.Context, w token.Write, entry string, 
 	return g.send(req, w, false)
 }
 
-func (g *GuardedLists) send(req *http.Request, w token.Write, shared bool) (token.Receipt, error) {
+func (g *guardedLists) send(req *http.Request, w token.Write, shared bool) (token.Receipt, error) {
 	client := http.Client{Transport: &httpfence.Transport{Base: g.client, Lease: staticLease(w.Token), Shared: shared}}
 	resp, err := client.Do(req)
 	if err != nil {
@@ -149,7 +168,8 @@ func (g *GuardedLists) send(req *http.Request, w token.Write, shared bool) (toke
 	if err := httpfence.Error(resp); err != nil {
 		return token.Receipt{}, err
 	}
-	receipt, err := httpfence.ReceiptOf(resp)
+	var receipt token.Receipt
+	receipt.Token, err = httpfence.TokenOf(resp)
 	if err != nil {
 		return token.Receipt{}, err
 	}
@@ -164,20 +184,17 @@ func (g *GuardedLists) send(req *http.Request, w token.Write, shared bool) (toke
 }
 
 // Accept implements fencetest.Guard with a GET request.
-func (g *GuardedLists) Accept(ctx context.Context, w token.Write) error {
+func (g *guardedLists) Accept(ctx context.Context, w token.Write) error {
 	req, err := g.request(ctx, http.MethodGet, w)
 	if err != nil {
 		return err
-	}
-	if w.IdempotencyKey != "" {
-		req.Header.Set(httpfence.IdempotencyKeyHeader, strconv.Quote(string(w.IdempotencyKey)))
 	}
 	_, err = g.send(req, w, false)
 	return err
 }
 
 // ReadEntries implements fencetest.Guard.
-func (g *GuardedLists) ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) (list []string, err error) {
+func (g *guardedLists) ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) (list []string, err error) {
 	w := token.Write{Resource: resource, Token: t}
 	req, err := g.request(ctx, http.MethodGet, w)
 	if err != nil {
@@ -193,12 +210,12 @@ func (g *GuardedLists) ReadEntries(ctx context.Context, resource string, t token
 }
 
 // Highest implements fencetest.Guard.
-func (g *GuardedLists) Highest(ctx context.Context, resource string) (token.Token, error) {
+func (g *guardedLists) Highest(ctx context.Context, resource string) (token.Token, error) {
 	return g.guard.Highest(ctx, resource)
 }
 
 // Entries implements fencetest.Guard.
-func (g *GuardedLists) Entries(_ context.Context, resource string) ([]string, error) {
+func (g *guardedLists) Entries(_ context.Context, resource string) ([]string, error) {
 	g.lists.mu.Lock()
 	defer g.lists.mu.Unlock()
 	return slices.Clone(g.lists.lists[resource]), nil

@@ -1,0 +1,185 @@
+package httpfence
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+
+	"github.com/gofrs/flock"
+
+	"github.com/palisade-go/palisade/internal/osutil"
+	"github.com/palisade-go/palisade/token"
+)
+
+// Errors of a [DiskStore].
+var (
+	// ErrInUse reports that this or another process has the directory open.
+	ErrInUse = errors.New("httpfence: directory is in use")
+	// ErrCorrupt reports that the file of a resource is damaged or has an unknown format. All
+	// requests for the resource fail, because guessing its fence could accept a stale writer. To
+	// repair it, acquire the resource's lock key exclusively, stop all other requests for it,
+	// delete the file and call [Guard.Accept] with the token of that lease.
+	ErrCorrupt = errors.New("httpfence: corrupt fence")
+)
+
+const lockFile = "lock"
+
+// DiskStore is a durable [Store] that keeps one small file for each resource in a local
+// directory. Only the owner can read the files.
+//
+// Raising a fence replaces the resource's file, and syncs it and the directory. A call that fails,
+// for example on a full disk, can be retried. Files are never deleted, and their number is not
+// limited; limit it with [Config.Resource].
+type DiskStore struct {
+	dir string
+	// writeFile is osutil.WriteFile, except in tests.
+	writeFile func(path string, data []byte, perm fs.FileMode) error
+
+	// mu is read-locked by Load and Save, so that Close unlocks the directory only after them.
+	mu   sync.RWMutex
+	lock *flock.Flock // nil after Close
+
+	// lastDurable maps each resource whose latest Save has failed to its fence before that call.
+	//
+	// Suppose that a Save of token 34 renames its file into place, and then fails to sync the
+	// directory. The client retries. If Load returned 34 from the file, the guard would see no need
+	// to save, and run the write. A power loss could then bring back the old file, and the guard
+	// would accept token 33 again. Load returns 33 instead, so the retry repeats the whole Save.
+	lastDurable sync.Map
+}
+
+// OpenDiskStore opens the store in dir, and locks the directory until [DiskStore.Close] is called or
+// the process exits. It returns [ErrInUse] if the directory is already locked.
+//
+// The directory must exist. If it were created here, a mistyped path would act as an empty store,
+// which accepts any token. A relative dir is resolved once, so a later change of the working
+// directory has no effect. Do not use a network file system.
+func OpenDiskStore(dir string) (*DiskStore, error) {
+	s, err := openDiskStore(dir, osutil.SyncDir)
+	if err != nil {
+		return nil, fmt.Errorf("open fence store %s: %w", dir, err)
+	}
+	return s, nil
+}
+
+func openDiskStore(dir string, syncDir func(string) error) (*DiskStore, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, err
+	}
+	lock := flock.New(filepath.Join(dir, lockFile), flock.SetFlag(os.O_CREATE|os.O_RDWR), flock.SetPermissions(osutil.PrivateFileMode))
+	locked, err := lock.TryLock()
+	if err != nil {
+		return nil, err
+	}
+	if !locked {
+		return nil, ErrInUse
+	}
+	// The previous process may have been killed between a rename and the sync of the directory. Load
+	// would then return a fence that is not durable yet; see lastDurable.
+	if err := syncDir(dir); err != nil {
+		return nil, errors.Join(err, lock.Unlock())
+	}
+	return &DiskStore{dir: dir, writeFile: osutil.WriteFile, lock: lock}, nil
+}
+
+// Close waits for running calls of Load and Save, and unlocks the directory. Later calls of those
+// return [fs.ErrClosed]. Close may be called more than once.
+//
+// Call it only after all guarded handlers have returned. Otherwise another process could open the
+// store, and run a newer holder's write at the same time as one of them.
+func (s *DiskStore) Close() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.lock == nil {
+		return nil
+	}
+	err := s.lock.Unlock()
+	s.lock = nil
+	return err
+}
+
+// Load implements [Store]. It returns [ErrCorrupt] if the resource's file is damaged.
+func (s *DiskStore) Load(_ context.Context, resource string) (token.Token, error) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.loadLocked(resource)
+}
+
+func (s *DiskStore) loadLocked(resource string) (token.Token, error) {
+	if s.lock == nil {
+		return 0, fmt.Errorf("fence store %s: %w", s.dir, fs.ErrClosed)
+	}
+	if fence, ok := s.lastDurable.Load(resource); ok {
+		return fence.(token.Token), nil
+	}
+	path := s.path(resource)
+	var data []byte
+	err := osutil.RetryIfBusy(func() (err error) {
+		data, err = os.ReadFile(path)
+		return err
+	})
+	if errors.Is(err, fs.ErrNotExist) {
+		// The resource is new, unless the whole store has been removed or unmounted.
+		_, err = os.Stat(s.lock.Path())
+		return 0, err
+	}
+	if err != nil {
+		return 0, err
+	}
+	fence, ok := decodeFence(resource, data)
+	if !ok {
+		return 0, fmt.Errorf("%w: file %s of resource %.64q", ErrCorrupt, path, resource)
+	}
+	return fence, nil
+}
+
+// Save implements [Store]. It blocks until the fence is durable, even if ctx is done.
+func (s *DiskStore) Save(_ context.Context, resource string, fence token.Token) error {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	previous, err := s.loadLocked(resource)
+	if err != nil {
+		return err
+	}
+	if err := s.writeFile(s.path(resource), encodeFence(resource, fence), osutil.PrivateFileMode); err != nil {
+		s.lastDurable.Store(resource, previous)
+		return err
+	}
+	s.lastDurable.Delete(resource)
+	return nil
+}
+
+// path returns the file of a resource. A name can be too long for a file system, or differ from
+// another only in case, so the file is named by its hash.
+func (s *DiskStore) path(resource string) string {
+	hash := sha256.Sum256([]byte(resource))
+	return filepath.Join(s.dir, hex.EncodeToString(hash[:]))
+}
+
+// fenceFileHeader begins a resource's file. The resource's name and a checksum follow it.
+const fenceFileHeader = "httpfence 1\nfence %d\n"
+
+func encodeFence(resource string, fence token.Token) []byte {
+	data := fmt.Appendf(nil, fenceFileHeader, uint64(fence))
+	data = fmt.Appendf(data, "resource %s\n", resource)
+	return fmt.Appendf(data, "crc32 %08x\n", crc32.ChecksumIEEE(data))
+}
+
+// decodeFence accepts only what encodeFence returns for the same resource.
+func decodeFence(resource string, data []byte) (fence token.Token, ok bool) {
+	var number uint64
+	if _, err := fmt.Sscanf(string(data), fenceFileHeader, &number); err != nil {
+		return 0, false
+	}
+	fence = token.Token(number)
+	return fence, bytes.Equal(data, encodeFence(resource, fence))
+}
