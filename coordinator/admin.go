@@ -61,18 +61,14 @@ func (in internals) RaiseTokens(ctx context.Context, op string, r protocol.Token
 // admin commits a change. Unlike a read, it does not start again if the cluster is recovered
 // during the call. The caller chose the change for the old cluster, and the same node ID or token
 // may mean something else in the new one.
-func (v *clusterView) admin(ctx context.Context, op, key string, r protocol.AdminRequest) (err error) {
-	if recorder := v.c.env.Recorder; recorder != nil {
-		done := recorder.Admin(r)
-		defer func() { done(err) }()
-	}
+func (v *clusterView) admin(ctx context.Context, op, key string, r protocol.AdminRequest) error {
 	call := v.read
 	if r.Detached != nil && r.Detached.Op == protocol.DetachedCreate {
 		// Shutdown waits for holders to finish, which they may do with Detach. ctx ends with the lease.
 		call = v.call
 	}
 	var result protocol.AdminResult
-	err = call(ctx, func(ctx context.Context) (err error) {
+	err := call(ctx, func(ctx context.Context) (err error) {
 		result, err = v.router.Admin(ctx, r)
 		return err
 	})

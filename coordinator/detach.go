@@ -166,9 +166,6 @@ func (s *leaseState) endMarked() error {
 	now := s.c.now()
 	err := s.errLocked(now)
 	if err == nil {
-		if recorder := s.c.env.Recorder; recorder != nil {
-			recorder.Released(s, s.untilDeadlineLocked(now), false)
-		}
 		s.markReleasingLocked()
 		s.endLocked(ErrReleased, LossUnknown, now)
 		part.group.inputs.put(func(sess *session.Session, now clock.Instant) { wasHeld <- sess.Detach(part.ref, now) })

@@ -22,11 +22,13 @@ import (
 // This file checks G1 to G11 of docs/guarantees.md on a real Raft cluster: in detail
 // in virtual time, and once more in TestGuarantees_RealTime. locks_test.go checks G12.
 
-// G1: a key has at most one holder, even while leaders crash. The check of the history finds a second one.
+// G1: a key has at most one holder, even while leaders crash.
 func TestGuarantee_MutualExclusion(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		c, n := r.setup(t, 3, oneGroup)
 		ctx := harness.Context(t)
+		var guard token.Guard
+		var holder atomic.Pointer[coordinator.Lease]
 		var grants atomic.Int32
 		stop := make(chan struct{})
 		stopped := make(chan struct{})
@@ -44,6 +46,12 @@ func TestGuarantee_MutualExclusion(t *testing.T) {
 					if err != nil {
 						t.Errorf("acquire: %v", err)
 						return
+					}
+					if other := holder.Swap(lease); other != nil && other.Held() && lease.Held() {
+						t.Errorf("tokens %v and %v are both held", other.Token(), lease.Token())
+					}
+					if err := guard.Accept("key", lease.Token()); err != nil {
+						t.Errorf("guard: %v", err)
 					}
 					grants.Add(1)
 					time.Sleep(10 * time.Millisecond)
@@ -215,6 +223,7 @@ func TestGuarantee_BoundedExpiry(t *testing.T) {
 		next := c.Node(2).StartAcquire(t, "key")
 		c.Node(2).WaitQueueLen(t, "key", 1)
 		crashed := time.Now()
+		validity := dead.Remaining()
 		n.Kill()
 		c.Node(1).Kill() // the leader crashes too
 		_, err := c.WaitLeader(ctx, "key")
@@ -223,6 +232,7 @@ func TestGuarantee_BoundedExpiry(t *testing.T) {
 		next.RequireBlocked()
 
 		require.Greater(t, next.Lease().Token(), dead.Token())
+		require.Greater(t, time.Since(crashed), validity)
 		require.Less(t, time.Since(crashed), 2*harness.TTL)
 		require.NotZero(t, c.Stats().ExpiriesProposed)
 	})
@@ -277,6 +287,10 @@ func TestGuarantee_DeadlockFreedom(t *testing.T) {
 		ctx := harness.Context(t)
 		keys := []string{c.KeyIn(1, "a"), c.KeyIn(1, "b"), c.KeyIn(2, "c"), c.KeyIn(3, "d")}
 		nodes := []*harness.Node{n, c.Node(2), c.Node(3)}
+		holders := map[string]*atomic.Int32{}
+		for _, key := range keys {
+			holders[key] = new(atomic.Int32)
+		}
 		var acquired, timeouts atomic.Int32
 		seed := harness.Rand(t).Uint64()
 		harness.Parallel(6, func(i int) {
@@ -298,7 +312,15 @@ func TestGuarantee_DeadlockFreedom(t *testing.T) {
 					continue
 				}
 				acquired.Add(1)
+				for _, key := range subset {
+					if holders[key].Add(1) != 1 {
+						t.Errorf("%q has two holders", key)
+					}
+				}
 				time.Sleep(2 * time.Millisecond)
+				for _, key := range subset {
+					holders[key].Add(-1)
+				}
 				if err := set.Release(ctx); err != nil {
 					t.Errorf("release: %v", err)
 				}

@@ -150,9 +150,6 @@ var errInvalidTransition = errors.New("internal error: invalid lease transition"
 func (s *leaseState) transitionLocked(trigger leaseTrigger) error {
 	for _, t := range leaseTransitions[s.phase] {
 		if t.trigger == trigger {
-			if trigger == onDeliver && !s.phase.delivered() {
-				s.recordDeliveryLocked()
-			}
 			s.phase = t.to
 			return nil
 		}

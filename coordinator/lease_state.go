@@ -94,7 +94,6 @@ func (c *Coordinator) newLeaseState(r *request) *leaseState {
 	if r.shared || r.hasPermits || len(r.sharedKeys) > 0 {
 		s.modes = &r.acquireOptions
 	}
-	s.recordRequest(r)
 	return s
 }
 
@@ -321,11 +320,7 @@ func (s *leaseState) abort(r *request, outcome Outcome, err error) error {
 		s.emitResultLocked(result, outcome, err, now)
 	}
 	s.releaseLocked(now)
-	err = r.error(outcome, err)
-	if recorder := s.c.env.Recorder; recorder != nil {
-		recorder.Failed(s, err)
-	}
-	return err
+	return r.error(outcome, err)
 }
 
 // err returns nil while the lease is held.
@@ -388,17 +383,12 @@ func (s *leaseState) remaining() time.Duration {
 }
 
 func (s *leaseState) remainingLocked(now clock.Instant) time.Duration {
-	return max(0, s.untilDeadlineLocked(now))
-}
-
-// untilDeadlineLocked is negative if the validity of a part has ended.
-func (s *leaseState) untilDeadlineLocked(now clock.Instant) time.Duration {
 	remaining := s.ttl
 	for _, p := range s.parts {
 		deadline, _ := p.deadline()
 		remaining = min(remaining, deadline.Sub(now))
 	}
-	return remaining
+	return max(0, remaining)
 }
 
 // ensureRemaining implements Lease.EnsureRemaining.
@@ -524,9 +514,6 @@ func (s *leaseState) endByLossLocked(trigger leaseTrigger, reason LossReason, ca
 	if s.endErr != nil {
 		return
 	}
-	if recorder := s.c.env.Recorder; recorder != nil && s.phase.delivered() {
-		recorder.Lost(s, s.untilDeadlineLocked(now), cause)
-	}
 	_ = s.transitionLocked(trigger) // the holder must learn of the loss in any case
 	s.endLocked(fmt.Errorf("%w: %w", ErrLeaseLost, cause), reason, now)
 }
@@ -608,9 +595,6 @@ func (s *leaseState) startRelease(op string) (err error) {
 	defer s.mu.Unlock()
 	now := s.c.now()
 	end := s.errLocked(now)
-	if recorder := s.c.env.Recorder; recorder != nil && s.phase.delivered() {
-		recorder.Released(s, s.untilDeadlineLocked(now), s.interrupted)
-	}
 	if end != nil && end != ErrReleased {
 		s.emitLateReleaseLocked(now)
 		outcome := OutcomeNotApplied
@@ -688,9 +672,6 @@ func (s *leaseState) maybeFinishLocked() {
 		return
 	}
 	s.emitReleasedLocked()
-	if recorder := s.c.env.Recorder; recorder != nil {
-		recorder.Finished(s)
-	}
 	// Release returns when finished fires, and its caller may acquire again at once. If this
 	// request were still registered, it could push the next one over Limits.MaxRequests.
 	s.c.unregister(s)

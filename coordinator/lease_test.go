@@ -316,7 +316,6 @@ func TestLeaseSet_PartialLoss(t *testing.T) {
 
 		// The holder renews every half TTL, which is 1.5 TTLs on the clock of node 3. A still
 		// faster clock would look like a pause, after which a leader extends all deadlines.
-		n.AllowEarlyExpiry()
 		n.Clock().SetRate(0.5)
 		c.Node(3).Clock().SetRate(3)
 		harness.Receive(t, set.Done())

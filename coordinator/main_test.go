@@ -102,7 +102,6 @@ func isolateFor(c *harness.Cluster, n *harness.Node, d time.Duration) {
 // leases but still considers them valid, so only the leader can end them.
 func pauseUntil(t *testing.T, n *harness.Node, done <-chan struct{}) {
 	t.Helper()
-	n.AllowEarlyExpiry()
 	n.Clock().Freeze()
 	harness.Receive(t, done)
 	n.Clock().Thaw()

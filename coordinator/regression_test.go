@@ -74,7 +74,6 @@ func TestLogger_BlockedHandlerDoesNotStallExpiry(t *testing.T) {
 
 		time.Sleep(locktest.ElectionTimeout) // the new leader's loop detects a pause only once it is active
 		handler.full.Store(true)
-		c.Node(2).AllowEarlyExpiry()
 		c.Node(1).Clock().Advance(6 * time.Second)
 		require.NoError(t, c.Await(ctx, "a blocked write", handler.blocked.Load))
 		c.Node(2).Kill()

@@ -69,8 +69,6 @@ type Env struct {
 	OnStep func(step string)
 	// AfterStep is like OnStep, but is called once the step has succeeded.
 	AfterStep func(step string)
-	// Recorder, if not nil, receives the calls of the process.
-	Recorder Recorder
 	// OnOpen receives the node's Controls before Open or Connect returns.
 	OnOpen func(Controls)
 }

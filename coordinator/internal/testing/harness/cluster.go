@@ -67,12 +67,9 @@ var Stopped = Option(func(o *testcluster.Options) { o.Stopped = true })
 // requests, from 1.
 var ConsecutiveTokens = Prepare(func(_ int, p *testcluster.Process) { p.Env.TokenClock = func() time.Time { return time.Time{} } })
 
-// Unchecked is an option that disables the history and the Raft monitor. It is only for tests that
-// measure memory, because both checks remember every call.
-var Unchecked = Option(func(o *testcluster.Options) {
-	o.Report = nil
-	o.Prepare = append(o.Prepare, func(_ int, p *testcluster.Process) { p.Env.Recorder = nil })
-})
+// Unchecked is an option that disables the Raft monitor. It is only for tests that measure memory,
+// because the monitor remembers every entry.
+var Unchecked = Option(func(o *testcluster.Options) { o.Report = nil })
 
 // Layout sets Config.Groups and Config.Replicas.
 func Layout(groups, replicas int) locktest.Option {

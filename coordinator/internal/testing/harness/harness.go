@@ -5,10 +5,8 @@
 // Tests run their clusters in a testing/synctest bubble, so the load on the machine
 // cannot expire a lease or time out a call.
 //
-// In a package that uses [Main], every cluster is checked, whether New or locktest.New starts it.
-// testcluster.Monitor sees its Raft messages, and all calls of its processes must pass history.Check
-// when the test ends. A test that breaks an assumption of the guarantees must say so, with
-// [Node.AllowEarlyExpiry].
+// In a package that uses [Main], testcluster.Monitor checks the Raft messages of every cluster,
+// whether New or locktest.New starts it.
 package harness
 
 import (
@@ -59,11 +57,8 @@ func Main(m *testing.M) {
 
 // checkCluster implements testcluster.SetDefaults.
 func checkCluster(t testing.TB, o *testcluster.Options) {
-	calls := &callLog{}
 	o.Seed = int64(testutil.Seed(t))
 	o.Report = func(violation string) { t.Errorf("Raft monitor: %s", violation) }
-	o.Prepare = append(o.Prepare, func(node int, p *testcluster.Process) { p.Env.Recorder = calls.newRecorder(node) })
-	t.Cleanup(func() { calls.check(t) }) // runs after the nodes have stopped
 }
 
 // Context returns a context that is canceled after Timeout or during test cleanup.

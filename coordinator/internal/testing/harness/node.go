@@ -34,13 +34,6 @@ func (n *Node) Process() *testcluster.Process {
 // SetFaults changes the faults of a node that has been started.
 func (n *Node) SetFaults(change func(*testcluster.Faults)) { n.Process().Node.SetFaults(change) }
 
-// AllowEarlyExpiry declares that the leases that n has received and not released may end before their
-// deadlines, because the test breaks the assumption about clocks or loses data. Their tokens are still
-// checked, and so are all other leases.
-func (n *Node) AllowEarlyExpiry() { n.recorder().allowEarlyExpiry(n.ID()) }
-
-func (n *Node) recorder() *recorder { return n.Process().Env.Recorder.(*recorder) }
-
 // Status returns the status of the node's coordinator.
 func (n *Node) Status() coordinator.Status { return n.Coordinator().Status() }
 

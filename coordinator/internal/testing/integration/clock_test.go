@@ -26,7 +26,6 @@ func TestClock_ExpiredLeasesAreNotRevived(t *testing.T) {
 		for i := range count {
 			leases = append(leases, c.Node(1).Acquire(t, fmt.Sprintf("{key}%d", i)))
 		}
-		c.Node(1).AllowEarlyExpiry()
 		c.Node(1).Clock().Freeze()
 		require.NoError(t, c.MoveLeader(ctx, "key", 2))
 		c.Isolate(1)

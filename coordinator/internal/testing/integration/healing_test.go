@@ -47,7 +47,6 @@ func (d *deployment) crashLoop(duration time.Duration) {
 	}
 }
 
-// The harness checks that no two leases are valid at once.
 func TestHealing(t *testing.T) {
 	replaceOldest := func(d *deployment, stop func(int)) {
 		d.eventually(2*startedLimit, d.create(1, defaultMaxTTL)[0].Coordinator().Started)
