@@ -35,7 +35,7 @@ linters:
     depguard:
       rules:
         dragonboat:
-          files: [$all, "!**/internal/member/raftnode/**", "!**/internal/member/raftlog/**", "!**/internal/member/raftdir/**", "!**/testing/clustersim/**", "!**/testing/testcluster/**", "!**/host/lag_test.go", "!**/integration/membership_test.go", "!**/internal/nosync/**"]
+          files: [$all, "!**/internal/memberside/raftnode/**", "!**/internal/memberside/raftlog/**", "!**/internal/memberside/raftdir/**", "!**/testing/clustersim/**", "!**/testing/testcluster/**", "!**/host/lag_test.go", "!**/integration/membership_test.go", "!**/pebbleutil/nosync.go"]
           deny:
             - {pkg: github.com/lni, desc: use raftnode (docs/decisions.md)}
             - {pkg: github.com/cockroachdb/pebble$, desc: use pebble/v2 (docs/decisions.md)}

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -396,7 +396,7 @@ const tentativeBackoff = time.Millisecond
 // Suppose A and B call TryAcquireAll for keys a and b. A gets a, and B gets b. If each failed
 // because of the other, nobody would get the free keys. B's part is therefore tentative until B has
 // all parts before it, and confirms it. A repeats its request while the holder is tentative, and
-// gets b once B has withdrawn it. B does either within multigroup.EarlyLimit, unless it has crashed.
+// gets b once B has withdrawn it. B does either within deadlock.EarlyLimit, unless it has crashed.
 //
 // The same applies to AcquireAll. Suppose that it gets b, finds a locked and withdraws b. A scheduled
 // job that tried b in between would skip its tick, although no caller ever received b.

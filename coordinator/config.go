@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
+	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -137,7 +137,7 @@ func (c ClientConfig) validate(ctx context.Context, check *setting.Checker) stat
 		check.Addf("%v is empty: list the host:port of at least one member", setting.Seeds)
 	}
 	for i, seed := range c.Seeds {
-		if _, err := hostport.ParsePeer(seed); err != nil {
+		if _, err := seeds.ParsePeerAddress(seed); err != nil {
 			check.Addf("%v[%d]: address %q: %w", setting.Seeds, i, truncate(seed), err)
 		}
 	}

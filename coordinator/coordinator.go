@@ -14,12 +14,12 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/router"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/router"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
+	"github.com/palisade-go/palisade/coordinator/internal/wire"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session/deadlock"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/deadlock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"

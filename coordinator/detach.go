@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
 	"github.com/palisade-go/palisade/token"
 )
 

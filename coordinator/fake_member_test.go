@@ -13,16 +13,16 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// fakeMember adds faults to a fakehost.Host. It has no leader loop, so the groups never
+// fakeMember adds faults to a protocoltest.Host. It has no leader loop, so the groups never
 // expire a lease.
 type fakeMember struct {
-	*fakehost.Host
-	cluster *fakehost.Cluster
+	*protocoltest.Host
+	cluster *protocoltest.Cluster
 
 	mu         sync.Mutex
 	faults     map[statemachine.GroupID]proposalFault
@@ -52,7 +52,7 @@ func openFake(t *testing.T, cfg ClientConfig) (*Coordinator, *fakeMember) {
 
 func openFakeCluster(t *testing.T, cfg ClientConfig, groups int, election time.Duration) (*Coordinator, *fakeMember) {
 	const members = 1
-	cluster := fakehost.NewSized(0, members, groups)
+	cluster := protocoltest.NewSizedCluster(0, members, groups)
 	cluster.Config.ElectionTimeout = election
 	cluster.Config.MaxTTL = fakeMaxTTL
 	b := &fakeMember{Host: cluster.Hosts[1], cluster: cluster, faults: map[statemachine.GroupID]proposalFault{}}
@@ -162,7 +162,7 @@ func (b *fakeMember) Local() (protocol.Local, <-chan struct{}) {
 
 // stalledHost fails to start, and then blocks in Close like a member whose disk is stalled.
 type stalledHost struct {
-	*fakehost.Host
+	*protocoltest.Host
 	resume chan struct{}
 }
 
@@ -175,7 +175,7 @@ func (h stalledHost) Close() error {
 
 func TestStart_FailsInTimeWhileDiskIsStalled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		host := stalledHost{fakehost.NewSized(0, 1, 1).Hosts[1], make(chan struct{})}
+		host := stalledHost{protocoltest.NewSizedCluster(0, 1, 1).Hosts[1], make(chan struct{})}
 		defer close(host.resume)
 		c := newCoordinator(ClientConfig{}.withDefaults(), statemachine.Process{Node: 1}, hooks.From(t.Context()))
 		defer c.events.close()

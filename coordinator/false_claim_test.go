@@ -11,7 +11,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session/deadlock"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/deadlock"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 )
 

@@ -11,14 +11,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/router"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/router/pacer"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session/keepalive"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/keepalive"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/router"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
-	"github.com/palisade-go/palisade/coordinator/internal/wait/watchdog"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -40,7 +38,7 @@ type group struct {
 	lastRenewal    atomic.Int64
 	renewalFailing atomic.Bool
 	sessionID      atomic.Uint64
-	watchdog       watchdog.Watchdog
+	watchdog       wait.Watchdog
 	// lastSetFailed is set if the latest request for several groups to reach this one failed here. See roundSize.
 	lastSetFailed atomic.Bool
 
@@ -49,7 +47,7 @@ type group struct {
 	wakeAt clock.Instant // when that wait ends at the latest; 0 before the first one
 
 	session    *session.Session
-	pacer      *pacer.Group
+	pacer      *router.PacedGroup
 	calls      map[session.Ref]*call
 	leases     map[session.Ref]*groupLease
 	roundTrips map[session.Ref]chan struct{}

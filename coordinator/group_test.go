@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/router/pacer"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/router"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -277,7 +277,7 @@ func TestGroup_RevokesBeforePublishingRenewal(t *testing.T) {
 // A caller that runs inline can consume an entry without waking the group goroutine.
 func TestGroup_InlineReportsSettledBatchToPacer(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
-		g, p := c.view().groups[0], pacer.New(1)
+		g, p := c.view().groups[0], router.NewPacer(1)
 		g.mu.Lock()
 		g.pacer = p.Add(func() {})
 		g.mu.Unlock()

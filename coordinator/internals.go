@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
-	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 // internals has the methods of a Coordinator that only the packages of this repository may call. They
@@ -67,7 +67,7 @@ func (in internals) UnavailableGroups() (groups []int) {
 
 // HotKeys returns protocol.Host.HotKeys for all hosted groups. They are not part of Status, which
 // programs log and export, because keys may be sensitive.
-func (in internals) HotKeys() (keys []hotkeys.Key) {
+func (in internals) HotKeys() (keys []protocol.HotKey) {
 	for _, g := range in.c.view().knownGroups() {
 		if g.hosted() {
 			keys = append(keys, in.c.host.HotKeys(g.id)...)

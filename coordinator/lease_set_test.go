@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session/multigroup"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/deadlock"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -107,7 +107,7 @@ func TestLeaseSet_WithdrawsEachEarlyPart(t *testing.T) {
 		}
 		spawnAcquire(t.Context(), f.Coordinator, f.keys)
 		require.NotEmpty(t, f.holders(responding))
-		time.Sleep(multigroup.EarlyLimit(f.electionTimeout()))
+		time.Sleep(deadlock.EarlyLimit(f.electionTimeout()))
 		require.Equal(t, responding.id == 1, len(f.holders(responding)) > 0)
 	})
 }

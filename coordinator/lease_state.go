@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session/keepalive"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session/multigroup"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/deadlock"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/keepalive"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -192,7 +192,7 @@ func (s *leaseState) addPart(cl *call, p *groupLease) {
 	} else {
 		cl.early = p
 	}
-	cl.round.answeredLocked(cl, multigroup.Granted)
+	cl.round.answeredLocked(cl, deadlock.PartGranted)
 }
 
 func (s *leaseState) addPartLocked(p *groupLease) {

@@ -9,7 +9,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -64,7 +63,7 @@ func (v *clusterView) list(ctx context.Context, prefix string, o readOptions, yi
 		return err
 	}
 	groups := v.groups
-	if id, ok := routing.GroupOfPrefix(prefix, len(groups)); ok {
+	if id, ok := protocol.GroupOfPrefix(prefix, len(groups)); ok {
 		groups = groups[id-1 : id]
 	}
 	l := lister{prefix: prefix, options: o}

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport"

@@ -4,13 +4,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session/multigroup"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/deadlock"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
-// round holds the calls that a request has made to several groups at once. Package multigroup
+// round holds the calls that a request has made to several groups at once. deadlock.KeepParts
 // gives the rules. It is guarded by the mu of the request.
 //
 // The acquiring goroutine waits for the calls in order, and leaseState.call is the one that it has
@@ -21,7 +21,7 @@ type round struct {
 	// calls starts with the call that the acquiring goroutine has reached, and omits those that
 	// were withdrawn. states has one element for each.
 	calls  []*call
-	states []multigroup.State
+	states []deadlock.PartState
 
 	timer   *time.Timer // sets overdue; nil until a part is early
 	overdue bool
@@ -51,7 +51,7 @@ func roundSize(parts []groupClaims) int {
 // startRound requests all of parts at once, and returns the first call. req is the request for
 // the first part. The others are the same, except that they do not queue.
 func (s *leaseState) startRound(parts []groupClaims, req session.Request) *call {
-	rd := &round{calls: make([]*call, len(parts)), states: make([]multigroup.State, len(parts))}
+	rd := &round{calls: make([]*call, len(parts)), states: make([]deadlock.PartState, len(parts))}
 	later := req
 	later.Wait = false
 	later.Holding = nil
@@ -107,11 +107,11 @@ func (cl *call) markConflict() {
 	}
 	cl.owner.mu.Lock()
 	defer cl.owner.mu.Unlock()
-	cl.round.answeredLocked(cl, multigroup.Conflict)
+	cl.round.answeredLocked(cl, deadlock.PartConflict)
 }
 
 // answeredLocked records the answer to cl, unless that was withdrawn. rd may be nil.
-func (rd *round) answeredLocked(cl *call, state multigroup.State) {
+func (rd *round) answeredLocked(cl *call, state deadlock.PartState) {
 	if rd == nil {
 		return
 	}
@@ -123,12 +123,12 @@ func (rd *round) answeredLocked(cl *call, state multigroup.State) {
 
 // decideLocked withdraws the calls that s must not keep.
 func (rd *round) decideLocked(s *leaseState) {
-	keep, early := multigroup.Decide(rd.states, rd.overdue)
+	keep, early := deadlock.KeepParts(rd.states, rd.overdue)
 	rd.withdrawFrom(keep)
 	if !early || rd.timer != nil {
 		return
 	}
-	rd.timer = time.AfterFunc(multigroup.EarlyLimit(s.c.electionTimeout()), func() {
+	rd.timer = time.AfterFunc(deadlock.EarlyLimit(s.c.electionTimeout()), func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		rd.overdue = true

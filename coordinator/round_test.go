@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session/multigroup"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/deadlock"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -61,7 +61,7 @@ func TestRound_WithdrawsEarlyPartWithoutDelay(t *testing.T) {
 	}
 	tests := map[string]func(env){
 		"conflict":     func(e env) { e.resume() },
-		"silent group": func(e env) { time.Sleep(multigroup.EarlyLimit(e.c.electionTimeout())) },
+		"silent group": func(e env) { time.Sleep(deadlock.EarlyLimit(e.c.electionTimeout())) },
 		"cancellation": func(e env) { e.cancel() },
 		"close":        func(e env) { _ = e.c.Close() },
 	}
@@ -131,7 +131,7 @@ func TestRound_ReportsContentionOnlyOfKeptPart(t *testing.T) {
 					return c.Do(t.Context(), key2, func(context.Context, *Lease) error { return nil })
 				})
 				if !kept {
-					time.Sleep(multigroup.EarlyLimit(c.electionTimeout()))
+					time.Sleep(deadlock.EarlyLimit(c.electionTimeout()))
 				}
 				resume()
 				require.NoError(t, <-result)

@@ -9,10 +9,8 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/router"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/router/pacer"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/router"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 )
 
 // clusterView holds the state that is valid in only one cluster: connections, routes
@@ -22,7 +20,7 @@ type clusterView struct {
 	c       *Coordinator
 	router  *router.Router
 	groups  []*group // indexed by group ID - 1; valid once router.Connected is true
-	pacer   *pacer.Pacer
+	pacer   *router.Pacer
 	started chan struct{} // closed when the groups may use the router
 
 	// accepting is canceled with Coordinator.accepting, or after superseded is set.
@@ -36,7 +34,7 @@ type clusterView struct {
 func (c *Coordinator) view() *clusterView { return c.current.Load() }
 
 func (c *Coordinator) newView() *clusterView {
-	v := &clusterView{c: c, pacer: pacer.New(max(3, runtime.GOMAXPROCS(0))), started: make(chan struct{})}
+	v := &clusterView{c: c, pacer: router.NewPacer(max(3, runtime.GOMAXPROCS(0))), started: make(chan struct{})}
 	v.accepting, v.cancel = context.WithCancelCause(c.accepting)
 	return v
 }
@@ -121,7 +119,7 @@ func (v *clusterView) knownGroups() []*group {
 }
 
 func (v *clusterView) groupOf(key string) *group {
-	return v.groups[routing.Group(key, len(v.groups))-1]
+	return v.groups[protocol.GroupOf(key, len(v.groups))-1]
 }
 
 // switches returns Status.MemberSwitches.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 const (
@@ -18,7 +18,7 @@ const (
 
 // recent is a bounded summary of the local node's events.
 type recent struct {
-	hotKeys   *hotkeys.Tracker // weighted by wait time; shown if the process has no replica
+	hotKeys   *protocol.HotKeyTracker // weighted by wait time; shown if the process has no replica
 	trends    trends
 	deadlocks ring[deadlockRow]
 	losses    ring[lossRow]
@@ -29,7 +29,7 @@ type recent struct {
 
 func newRecent() recent {
 	r := recent{
-		hotKeys: hotkeys.New(), trends: newTrends(), results: map[string]uint64{},
+		hotKeys: protocol.NewHotKeyTracker(), trends: newTrends(), results: map[string]uint64{},
 		deadlocks: newRing[deadlockRow](maxDeadlocks), losses: newRing[lossRow](maxLosses), events: newRing[eventRow](maxEvents),
 	}
 	for result := coordinator.ResultOther; result <= coordinator.ResultClosed; result++ {

@@ -14,7 +14,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
-	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 // overview is the data of the main page, for both HTML and JSON. Durations are in
@@ -321,7 +321,7 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	d.mu.Lock()
 	m := &d.recent
 	v.Hot = []hotKey{}
-	for _, k := range hotkeys.Hottest(m.hotKeys.Keys(now), hotShown) {
+	for _, k := range protocol.Hottest(m.hotKeys.Keys(now), hotShown) {
 		v.Hot = append(v.Hot, hotKey{Key: k.Name, Waited: seconds(time.Duration(k.Weight))})
 	}
 	v.Trend = m.trends.view(now, c.span, uptime)
@@ -336,7 +336,7 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	v.Node.Uptime = seconds(uptime)
 	if v.Totals != nil {
 		v.Hot = []hotKey{}
-		for _, k := range hotkeys.Hottest(bridge.Of(a.node).HotKeys(), hotShown) {
+		for _, k := range protocol.Hottest(bridge.Of(a.node).HotKeys(), hotShown) {
 			v.Hot = append(v.Hot, hotKey{Key: k.Name, Requests: k.Weight, Busy: k.Busy})
 		}
 	}

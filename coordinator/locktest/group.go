@@ -10,7 +10,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftnode"
 )
 
 // Group returns the group that owns key. Groups are numbered from 1. It fails the

@@ -12,7 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
+	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -262,7 +262,7 @@ func (c Config) withDefaults() Config {
 	if c.hasSeeds() {
 		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultElectionTimeout)
 		c.Listen = cmp.Or(c.Listen, c.defaultListen())
-		if _, err := hostport.ParsePeer(c.Listen); err == nil {
+		if _, err := seeds.ParsePeerAddress(c.Listen); err == nil {
 			c.Advertise = cmp.Or(c.Advertise, c.Listen)
 		}
 	} else {
@@ -272,7 +272,7 @@ func (c Config) withDefaults() Config {
 	c.Size = cmp.Or(c.Size, DefaultSize)
 	c.Name = cmp.Or(c.Name, defaultName())
 	c.ReplaceAfter = cmp.Or(c.ReplaceAfter, max(DefaultReplaceAfter, catalog.ReplaceElections*c.ElectionTimeout))
-	if addr, err := hostport.ParsePeer(c.Advertise); err == nil {
+	if addr, err := seeds.ParsePeerAddress(c.Advertise); err == nil {
 		c.Advertise = addr.String() // without brackets around an IPv4 address
 	}
 	c.MaxTTL = cmp.Or(c.MaxTTL, DefaultMaxTTL)
@@ -371,15 +371,15 @@ func (c Config) check(check *setting.Checker) {
 // checkNetwork checks the addresses of a node that has seeds.
 func (c Config) checkNetwork(check *setting.Checker) {
 	for i, seed := range c.Seeds {
-		if _, err := hostport.ParsePeer(seed); err != nil {
+		if _, err := seeds.ParsePeerAddress(seed); err != nil {
 			check.Addf("%v[%d]: address %.64q: %w", setting.MemberSeeds, i, seed, err)
 		}
 	}
-	if _, err := hostport.ParsePeer(c.Advertise); err != nil && c.Advertise != "" {
+	if _, err := seeds.ParsePeerAddress(c.Advertise); err != nil && c.Advertise != "" {
 		check.Addf("%v: address %.64q: %w", setting.Advertise, c.Advertise, err)
 	}
 	// The default comes from an address that was checked above.
-	if _, err := hostport.Parse(c.Listen); err != nil && c.Listen != c.defaultListen() {
+	if _, err := seeds.ParseAddress(c.Listen); err != nil && c.Listen != c.defaultListen() {
 		check.Addf("%v: address %.64q: %w", setting.Listen, c.Listen, err)
 	}
 }

@@ -16,9 +16,9 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/member/host"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/host"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/internal/nosync"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -65,7 +65,7 @@ func readFiles(t *testing.T, dir string) map[string][]byte {
 }
 
 func openSoleMember(dir string) (*coordinator.Coordinator, error) {
-	env := hooks.Env{SnapshotEntries: 16, FileSystems: host.FileSystems{Log: nosync.PebbleFS}}
+	env := hooks.Env{SnapshotEntries: 16, FileSystems: host.FileSystems{Log: pebbleutil.NoSyncFS}}
 	return member.Open(hooks.With(context.Background(), env), member.Config{Dir: dir, Size: 1, Groups: 2})
 }
 

@@ -20,10 +20,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
-	"github.com/palisade-go/palisade/coordinator/internal/member/host"
-	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/host"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -136,11 +135,11 @@ const (
 	//
 	// The node keeps replicating the log. If the disk fills completely, its writes block until
 	// space is freed. A failed sync stops the replicas; see [ErrStorageFailed].
-	MinFreeDiskBytes = diskspace.MinFreeBytes
+	MinFreeDiskBytes = datadir.MinFreeBytes
 
 	// ResumeFreeDiskBytes is the free space at which a node that was low on space
 	// accepts requests again: 320 MiB.
-	ResumeFreeDiskBytes = diskspace.ResumeFreeBytes
+	ResumeFreeDiskBytes = datadir.ResumeFreeBytes
 )
 
 // Errors concerning the data directory.

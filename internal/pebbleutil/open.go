@@ -18,7 +18,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
 
 	"github.com/palisade-go/palisade/internal/osutil"
-	"github.com/palisade-go/palisade/internal/panics"
 )
 
 // DBFormat is Pebble's part of the stored format.
@@ -50,7 +49,7 @@ func Open(h *Health, opts *pebble.Options) (*pebble.DB, error) {
 	var db *pebble.DB
 	opened := make(chan error, 1)
 	go func() { // Logger.Fatalf may block this goroutine forever
-		opened <- panics.Catch(func() (err error) {
+		opened <- CatchPanic(func() (err error) {
 			if err := cmp.Or(create(h.dir, opts), h.Err()); err != nil {
 				return err
 			}

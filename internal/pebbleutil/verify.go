@@ -12,8 +12,6 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
-
-	"github.com/palisade-go/palisade/internal/panics"
 )
 
 // Verify reads all of the closed database in dir without changing it, and reports whether there is
@@ -27,7 +25,7 @@ func Verify(fsys vfs.FS, dir string, corrupt error, read func(*pebble.DB) error)
 	// Pebble reports many kinds of damage with plain errors, and flattens some I/O errors to text.
 	// So only a failure of the file system distinguishes the two.
 	observed := observedFS{fsys, NewLatch()}
-	err = panics.Catch(func() (err error) {
+	err = CatchPanic(func() (err error) {
 		exists, err = verify(observed, dir, read)
 		return err
 	})

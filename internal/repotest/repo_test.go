@@ -46,9 +46,9 @@ func submatches(pattern, text string) (found []string) {
 func TestProtocolPackages_ArePure(t *testing.T) {
 	pure := []string{"statemachine", "internal/quota"}
 	for _, dir := range []string{
-		"caller/session", "caller/session/batcher", "caller/session/deadlock", "caller/session/keepalive", "caller/session/multigroup", "catalog",
-		"member/expiry", "member/leadership", "member/leadership/failover", "member/leadership/outlier", "protocol/fanout",
-		"silence", "policy", "protocol/routing",
+		"callerside/batcher", "callerside/deadlock", "callerside/keepalive", "callerside/session", "catalog",
+		"memberside/expiry", "memberside/leadership", "policy",
+		"protocol/fanout.go", "protocol/routing.go", "protocol/silence.go",
 	} {
 		pure = append(pure, "coordinator/internal/"+dir)
 	}
@@ -60,7 +60,8 @@ func TestProtocolPackages_ArePure(t *testing.T) {
 		`time\.(After|NewTi|Now|Since|Sleep|Tick|Until)|clock\.System)`)
 	fset := token.NewFileSet()
 	for name, source := range readAll(t, ".go") {
-		if !slices.Contains(pure, path.Dir(name)) || strings.HasSuffix(name, "_test.go") {
+		listed := slices.Contains(pure, path.Dir(name)) || slices.Contains(pure, name)
+		if !listed || strings.HasSuffix(name, "_test.go") {
 			continue
 		}
 		file, err := parser.ParseFile(fset, name, source, 0)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/palisade-go/palisade/internal/privatefs"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
 // throttle limits the bandwidth and the sync time of a node's Raft log, as a slow disk would. The writes and
@@ -58,7 +58,7 @@ func (t *throttle) busy() time.Duration {
 // default file system, because Palisade has no setting for that.
 func throttleLog(bytesPerSecond int, syncTime time.Duration) *throttle {
 	t := &throttle{bytesPerSecond: bytesPerSecond, syncTime: syncTime}
-	privatefs.Pebble = throttledFS{privatefs.Pebble, t}
+	pebbleutil.PrivateFS = throttledFS{pebbleutil.PrivateFS, t}
 	return t
 }
 

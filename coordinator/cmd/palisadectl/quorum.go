@@ -9,7 +9,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 // A groupFilter reports whether a request needs a group, in a cluster that has count groups.
@@ -20,7 +20,7 @@ func allGroups(_, _ int) bool { return true }
 func catalogGroup(group, _ int) bool { return group == int(catalog.StorageGroup) }
 
 func groupOf(key string) groupFilter {
-	return func(group, count int) bool { return group == int(routing.Group(key, count)) }
+	return func(group, count int) bool { return group == int(protocol.GroupOf(key, count)) }
 }
 
 // withQuorum combines withClient and requireQuorum.

@@ -7,7 +7,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
-	"github.com/palisade-go/palisade/coordinator/internal/buildinfo"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
@@ -73,7 +72,7 @@ func (c *cli) showVersions(ctx context.Context) error {
 
 func newVersionView(info admin.Cluster) versionView {
 	v := versionView{
-		Own:            ownVersionView{BuildVersion: buildinfo.Version(), ProtocolVersion: protocol.Version},
+		Own:            ownVersionView{BuildVersion: protocol.BuildVersion(), ProtocolVersion: protocol.Version},
 		MachineVersion: info.MachineVersion,
 		Stale:          info.Stale,
 		Members:        []memberVersionView{},

@@ -7,19 +7,18 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/buildinfo"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-var versionPattern = regexp.QuoteMeta(buildinfo.Version())
+var versionPattern = regexp.QuoteMeta(protocol.BuildVersion())
 
 func TestVersion_WithoutCluster(t *testing.T) {
 	own := "palisadectl: +" + versionPattern
 	expect(t, "version", 0, own, "set --endpoints")
 	expect(t, "--version", 0, own)
-	want := fmt.Sprintf(`{"palisadectl": {"version": %q, "protocol_version": %d}, "stale": false, "members": []}`, buildinfo.Version(), protocol.Version)
+	want := fmt.Sprintf(`{"palisadectl": {"version": %q, "protocol_version": %d}, "stale": false, "members": []}`, protocol.BuildVersion(), protocol.Version)
 	require.JSONEq(t, want, expect(t, "version -o json", 0))
 
 	unreachable := "version --insecure --cluster billing --command-timeout 10ms --endpoints " + testutil.ReserveAddrs(t, 1)[0]

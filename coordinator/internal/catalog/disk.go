@@ -1,6 +1,6 @@
 package catalog
 
-// DiskLevel classifies a node's free disk space. Package diskspace has the thresholds.
+// DiskLevel classifies a node's free disk space. Package datadir has the thresholds.
 type DiskLevel uint8
 
 // The levels. The values are part of the wire format.

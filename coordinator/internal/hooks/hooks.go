@@ -21,7 +21,7 @@ type Env struct {
 	// Wall returns the wall-clock time, which is used only for display.
 	Wall func() time.Time
 	// TokenClock returns the wall-clock time from which a member raises token counters; see
-	// package tokenclock. With a time before 2026, tokens start at 1.
+	// clock.TokenAt. With a time before 2026, tokens start at 1.
 	TokenClock func() time.Time
 	// Network replaces TCP and DNS.
 	Network transport.Network

@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
@@ -114,7 +113,7 @@ type Host interface {
 	Status(statemachine.GroupID) GroupStatus
 
 	// HotKeys returns the group's most requested keys, weighted by their number of requests.
-	HotKeys(statemachine.GroupID) []hotkeys.Key
+	HotKeys(statemachine.GroupID) []HotKey
 
 	// ApplyingSince reports whether the replica is applying entries, and when it
 	// began. Unlike Status, it does not wait for the apply loop.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
-	"github.com/palisade-go/palisade/coordinator/locktest/history"
 )
 
 // coverage counts how often the runs reached each rare path. It is safe for concurrent use.

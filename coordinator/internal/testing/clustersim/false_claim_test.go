@@ -5,11 +5,10 @@ import (
 	"errors"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session/deadlock"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/deadlock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/coordinator/internal/wire"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -59,10 +58,10 @@ func (s *scenario) waitWithFalseClaim(ctx context.Context) {
 	if c.Cluster.Groups == 0 { // not bootstrapped
 		return
 	}
-	laterGroup := routing.Group(s.laterKey, c.Cluster.Groups)
+	laterGroup := protocol.GroupOf(s.laterKey, c.Cluster.Groups)
 	result, _ := c.Query(ctx, laterGroup, protocol.Query{Linearizable: true, Key: s.laterKey})
 	holder, held := result.Key.FirstLease()
-	c.group = routing.Group(s.key, c.Cluster.Groups)
+	c.group = protocol.GroupOf(s.key, c.Cluster.Groups)
 	if !held || !c.openSession() {
 		return
 	}

@@ -13,10 +13,10 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
-	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
-	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -44,7 +44,7 @@ func (r *run) jumpWallClock(n *node) effect {
 // raiseTokens must have no effect but on the size of tokens.
 func (r *run) raiseTokens(n *node) effect {
 	ahead := r.upTo(time.Minute)
-	above := token.Token(tokenclock.At(time.Now().Add(testcluster.TokenClockOffset + ahead)))
+	above := token.Token(clock.TokenAt(time.Now().Add(testcluster.TokenClockOffset + ahead)))
 	r.eventually("raise the tokens", func(ctx context.Context) error {
 		return admin.RaiseTokens(ctx, r.admin.process.Coordinator, above, admin.RaiseOptions{})
 	})
@@ -92,7 +92,7 @@ func (r *run) clockIsAhead() bool {
 	for _, tag := range workload.KeyPerGroup("free", r.members[0].process.Controls.Groups()) {
 		lease := r.acquire(r.admin.process, tag+"counter"+r.admin.process.Name)
 		require.NoError(r.t, lease.Release(r.ctx))
-		if lease.Token() > token.Token(tokenclock.At(time.Now().Add(testcluster.TokenClockOffset+2*maxWallSkew))) {
+		if lease.Token() > token.Token(clock.TokenAt(time.Now().Add(testcluster.TokenClockOffset+2*maxWallSkew))) {
 			return false
 		}
 	}

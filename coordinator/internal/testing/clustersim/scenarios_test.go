@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/token"
@@ -311,7 +311,7 @@ func (s *scenario) competeForSet() {
 // requested at the same time. The admin holds key until the other process has had laterKey, so
 // all three would otherwise wait forever.
 func (s *scenario) waitForEarlierKey() {
-	if routing.Group(s.key, s.r.Groups) == routing.Group(s.laterKey, s.r.Groups) {
+	if protocol.GroupOf(s.key, s.r.Groups) == protocol.GroupOf(s.laterKey, s.r.Groups) {
 		return // the request reserves both keys
 	}
 	blocker, err := s.admin.Coordinator.Acquire(s.r.ctx, s.key)

@@ -10,7 +10,7 @@ import (
 
 // silenceLeaders isolates the leader of a group several times while another process has requests.
 // Each silence is shorter than the election timeout, and may end just before or after the limit of
-// package silence. The leader thus returns during the pings, the suspicions, the election or the
+// protocol.PeerSilence. The leader thus returns during the pings, the suspicions, the election or the
 // switch of its clients. Other faults last too long to produce such false alarms.
 func (r *run) silenceLeaders(*node) effect {
 	const silences = 3

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -461,7 +461,7 @@ func (n *nemesis) growBallast(wantFree uint64) {
 	defer file.Close()
 	chunk := make([]byte, 1<<20)
 	for {
-		free, err := diskspace.Free(n.nodeDir(tmpfsNode))
+		free, err := datadir.FreeBytes(n.nodeDir(tmpfsNode))
 		require.NoError(n.t, err)
 		if free <= wantFree {
 			return

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/member/policyfile"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/host"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
@@ -38,5 +38,5 @@ func (f PolicyFile) Write(t testing.TB, tenants string) {
 // Set is like Write, but also waits until the members have reloaded the file. It needs virtual time.
 func (f PolicyFile) Set(t testing.TB, tenants string) {
 	f.Write(t, tenants)
-	time.Sleep(policyfile.ReloadInterval + time.Millisecond)
+	time.Sleep(host.PolicyReloadInterval + time.Millisecond)
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -221,7 +221,7 @@ func TestColdStart_MemberCallFailsIfPeersNeverReport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := harness.New(t, 3, harness.Stopped)
 		for _, id := range []int{2, 3} {
-			peer := fakehost.NewEndpoint(t, m.Network.Network, m.Node(id).Address(), transport.Identity{Cluster: "locktest", Node: uint64(id)})
+			peer := protocoltest.NewEndpoint(t, m.Network.Network, m.Node(id).Address(), transport.Identity{Cluster: "locktest", Node: uint64(id)})
 			_, err := peer.Listen(t.Context(), m.Node(id).Address())
 			require.NoError(t, err)
 			peer.Serve(func(request *transport.Request) {

@@ -14,7 +14,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/election"
-	"github.com/palisade-go/palisade/coordinator/internal/member/policyfile"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/host"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -127,8 +127,8 @@ func TestPolicy_ChangesOnline(t *testing.T) {
 		c.Delay(1, client.ID(), locktest.ElectionTimeout/10, locktest.ElectionTimeout/10)
 		setUnnoticed := func(tenants string) {
 			policies.Write(t, tenants)
-			sinceReload := time.Since(opened) % policyfile.ReloadInterval
-			time.Sleep(policyfile.ReloadInterval - sinceReload)
+			sinceReload := time.Since(opened) % host.PolicyReloadInterval
+			time.Sleep(host.PolicyReloadInterval - sinceReload)
 			synctest.Wait()
 		}
 		setUnnoticed("")

@@ -11,7 +11,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftnode"
 )
 
 // Monitor checks the messages between replicas against the safety properties of Raft (figure
@@ -83,11 +83,11 @@ func (o *Monitor) observe(deployment uint64, m raftpb.Message) {
 }
 
 // observeHeartbeat checks an extra heartbeat like any other.
-func (o *Monitor) observeHeartbeat(deployment uint64, m raftwire.Heartbeat) {
+func (o *Monitor) observeHeartbeat(deployment uint64, m raftnode.HeartbeatMessage) {
 	o.observe(deployment, asRaftMessage(m))
 }
 
-func (o *Monitor) observeCommit(deployment uint64, m raftwire.Commit) {
+func (o *Monitor) observeCommit(deployment uint64, m raftnode.CommitMessage) {
 	o.checkGroup(raftGroupID{deployment, uint64(m.Group)}, func(g *raftGroup) error {
 		if err := g.checkCommitted(entryID{m.Index, m.EntryTerm}); err != nil {
 			return fmt.Errorf("commit announcement %+v: %w", m, err)
@@ -98,7 +98,7 @@ func (o *Monitor) observeCommit(deployment uint64, m raftwire.Commit) {
 
 // observeSuspicion checks a suspicion while every running member can send pings. At other times
 // its leader may really be silent.
-func (o *Monitor) observeSuspicion(deployment uint64, m raftwire.Suspicion) {
+func (o *Monitor) observeSuspicion(deployment uint64, m raftnode.SuspicionMessage) {
 	o.checkGroup(raftGroupID{deployment, uint64(m.Group)}, func(g *raftGroup) error {
 		mayBeSilent := o.responsiveFrom.IsZero() || time.Now().Before(o.responsiveFrom)
 		if mayBeSilent {

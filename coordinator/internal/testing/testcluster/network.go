@@ -11,7 +11,7 @@ import (
 
 	"github.com/lni/dragonboat/v4/raftpb"
 
-	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/osutil"
@@ -99,8 +99,8 @@ func (p *Process) interceptRaft(address, service string, frame []byte, send func
 // inspect shows the messages in a frame to the monitor, and returns it without the lost ones.
 func (n *Network) inspect(frame []byte) []byte {
 	payload := frame[1:]
-	switch raftwire.Type(frame[0]) {
-	case raftwire.TypeRaft:
+	switch raftnode.FrameType(frame[0]) {
+	case raftnode.FrameRaft:
 		var batch raftpb.MessageBatch
 		raftpb.MustUnmarshal(&batch, payload)
 		for _, m := range batch.Requests {
@@ -108,21 +108,21 @@ func (n *Network) inspect(frame []byte) []byte {
 		}
 		batch.Requests = slices.DeleteFunc(batch.Requests, n.isLost)
 		return append([]byte{frame[0]}, raftpb.MustMarshal(&batch)...)
-	case raftwire.TypePing:
+	case raftnode.FramePing:
 		return frame
-	case raftwire.TypeSuspicion:
+	case raftnode.FrameSuspicion:
 		return inspectSide(n, payload, n.Monitor.observeSuspicion)
-	case raftwire.TypeCommit:
+	case raftnode.FrameCommit:
 		return inspectSide(n, payload, n.Monitor.observeCommit)
-	case raftwire.TypeHeartbeat:
+	case raftnode.FrameHeartbeat:
 		return inspectSide(n, payload, n.Monitor.observeHeartbeat)
 	}
 	panic(fmt.Sprint("unknown frame type ", frame[0]))
 }
 
 // inspectSide is inspect for a frame of side messages.
-func inspectSide[M raftwire.Routed](n *Network, payload []byte, observe func(deployment uint64, m M)) []byte {
-	batch, err := raftwire.Decode[M](payload)
+func inspectSide[M raftnode.RoutedMessage](n *Network, payload []byte, observe func(deployment uint64, m M)) []byte {
+	batch, err := raftnode.DecodeSideBatch[M](payload)
 	if err != nil {
 		panic(err)
 	}
@@ -130,15 +130,15 @@ func inspectSide[M raftwire.Routed](n *Network, payload []byte, observe func(dep
 		observe(batch.Deployment, m)
 	}
 	batch.Messages = slices.DeleteFunc(batch.Messages, func(m M) bool { return n.isLost(asRaftMessage(m)) })
-	return raftwire.Encode(batch)
+	return raftnode.EncodeSideBatch(batch)
 }
 
 // asRaftMessage returns a message with the route of a side message. Its type is the one that the
 // recipient passes to Dragonboat, for heartbeats, and otherwise NoOP.
-func asRaftMessage(side raftwire.Routed) raftpb.Message {
+func asRaftMessage(side raftnode.RoutedMessage) raftpb.Message {
 	route := side.Routing()
 	m := raftpb.Message{Type: raftpb.NoOP, ShardID: uint64(route.Group), From: uint64(route.From), To: uint64(route.To)}
-	if side, ok := side.(raftwire.Heartbeat); ok {
+	if side, ok := side.(raftnode.HeartbeatMessage); ok {
 		m.Type = raftpb.Heartbeat
 		m.Term = side.Term
 		if side.Response {

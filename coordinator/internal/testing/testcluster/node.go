@@ -41,7 +41,7 @@ type Faults struct {
 	LogBytesPerSecond int
 	// FreeBytes is the free disk space that the node sees. Writes succeed whatever its value.
 	FreeBytes uint64
-	// DiskFull blocks writes of log entries, as package shortage does, and overrides FreeBytes.
+	// DiskFull blocks writes of log entries, as raftdir.ShortageWaiter does, and overrides FreeBytes.
 	DiskFull bool
 	// LogStalled blocks all writes to the log.
 	LogStalled bool
@@ -119,7 +119,7 @@ func (n *Node) Now() clock.Instant {
 // wall implements hooks.Env.Wall.
 func (n *Node) wall() time.Time { return time.Now().Add(n.WallSkew + n.Faults().WallJump) }
 
-// TokenClockOffset takes the clock of a bubble, which starts in 2000, past tokenclock.Origin.
+// TokenClockOffset takes the clock of a bubble, which starts in 2000, past clock.TokenOrigin.
 const TokenClockOffset = 30 * 365 * 24 * time.Hour
 
 // tokenClock implements hooks.Env.TokenClock.
@@ -130,7 +130,7 @@ func (n *Node) tokenClock() time.Time {
 	return n.wall()
 }
 
-// freeBytes implements diskspace.Gauge.
+// freeBytes implements datadir.SpaceGauge.
 func (n *Node) freeBytes(string) (uint64, error) {
 	faults := n.Faults()
 	if faults.DiskFull {

@@ -17,11 +17,10 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/member/host"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/host"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/memnet"
-	"github.com/palisade-go/palisade/internal/nosync"
-	"github.com/palisade-go/palisade/internal/privatefs"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -176,11 +175,11 @@ func (p *Process) beforeEntry() {
 // fileSystems returns the file systems of the node's disk, with the storage fault of p.
 func (p *Process) fileSystems() host.FileSystems {
 	var systems host.FileSystems
-	stores := vfs.FS(privatefs.Pebble)
+	stores := vfs.FS(pebbleutil.PrivateFS)
 	if clock.InBubble() {
 		// A sync takes no virtual time and real files lose no writes, so it would only slow the test down.
-		stores = nosync.PebbleFS
-		systems.Engine = nosync.DragonboatFS
+		stores = pebbleutil.NoSyncFS
+		systems.Engine = pebbleutil.NoSyncDragonboatFS
 	}
 	if p.Node.Stores != nil {
 		stores = p.Node.Stores

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/caller/router"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/router"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -118,7 +118,7 @@ func NewKeys(tags []string, round int) Keys {
 // tag, such as "{prefix.3}", so appending a suffix gives another key in the same group.
 func KeyPerGroup(prefix string, groups int) (keys []string) {
 	for i := 0; len(keys) < groups; i++ {
-		if key := fmt.Sprintf("{%s.%d}", prefix, i); int(routing.Group(key, groups)) == len(keys)+1 {
+		if key := fmt.Sprintf("{%s.%d}", prefix, i); int(protocol.GroupOf(key, groups)) == len(keys)+1 {
 			keys = append(keys, key)
 		}
 	}

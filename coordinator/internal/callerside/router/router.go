@@ -1,0 +1,851 @@
+// Package router chooses the member through which a process reaches each Raft
+// group, and fails over when that member cannot serve it.
+//
+// A member prefers its own replica. Without one, a process prefers the group's leader,
+// which saves a round trip. Replicas that are joining or leaving are a last resort.
+// The choice affects only availability: sessions are replicated
+// state, and package session accepts events from any replica.
+//
+// # Failover
+//
+// A route is checked when its connection breaks, a proposal or read times out, or its member loses
+// the leader or runs low on disk space. That member is then called suspect. The check is a
+// linearizable read. It succeeds only on a member that reaches a leader with a
+// quorum and that keeps up with the log. If the current member does not pass promptly, the group's
+// members are checked and the first to pass takes over. This whole procedure is called a search.
+//
+// A member that is frozen or cut off breaks no connection. While a proposal or read waits for a
+// quiet member, the process therefore pings it; see protocol.SilenceDetector. If it is silent, a search checks
+// all members at once, and takes the first that passes. A member that is only slow answers the
+// ping, so overload causes no search before a request times out.
+//
+// A healthy route is checked only while a key is watched, so an idle client causes no reads.
+// A client does not dial the members of a group until it needs that group; see [Route.Active].
+//
+// These rules change for a member that has many clients; see crowded.go.
+//
+// A Router serves one cluster. After a recovery, a process continues with the result of
+// [Router.Next].
+package router
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/remote"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Config configures a Router. Its functions must not block.
+type Config struct {
+	Process  statemachine.Process
+	Secret   wire.Secret
+	Endpoint *transport.Endpoint // nil on a member without a network, which has nobody to dial
+	Logger   *slog.Logger
+
+	// Local is the member's own host. It is nil on a client. The caller starts and closes it.
+	Local protocol.Host
+	// Seeds are the addresses through which a client finds the cluster.
+	Seeds []string
+	// TTL is the default of the process's leases, and HoldsLease reports whether it has any. They
+	// decide when a client may follow another cluster; see Router.shouldFollow.
+	TTL        time.Duration
+	HoldsLease func() bool
+
+	// NewSink is called once for each group, in order, before Connected becomes true.
+	NewSink func(protocol.Cluster, *Route) Sink
+	// OnChange is called when a route switches members or changes its readiness.
+	OnChange func()
+	// OnFatal is called on a client if the cluster has lost committed entries. A member continues
+	// with the Router that Next returns instead, because its replicas must keep running.
+	OnFatal func(error)
+}
+
+// Sink receives one group's changes. It must not block. Several members may call it
+// concurrently, so it can receive an entry more than once.
+type Sink interface {
+	protocol.Sink
+
+	// Failed reports that a proposal to the local replica returned an error. The proposal may
+	// still take effect. batch and attempt are those of its session.Send.
+	Failed(batch statemachine.BatchNumber, attempt int)
+
+	// Resend reports that proposals in flight may have been lost, and that a new
+	// attempt is likely to succeed.
+	Resend()
+}
+
+// Router holds a process's routes and connections. It is safe for concurrent use.
+type Router struct {
+	cfg        Config
+	local      atomic.Pointer[localMember] // nil until the host has replicas of this cluster
+	ctx        context.Context
+	cancel     context.CancelFunc
+	wg         sync.WaitGroup
+	needSeeds  chan struct{}           // asks discover to dial the seeds; sent by a search that takes long
+	recovered  chan func(next *Router) // tells Next how to connect to the cluster that replaces this one
+	rolledBack chan struct{}           // tells Next that a group has lost entries that this member has seen
+
+	// These fields are set before connected is closed.
+	connected chan struct{}
+	cluster   protocol.Cluster // the first description, for the settings that never change
+	timing    timing
+	latest    atomic.Pointer[protocol.Cluster]
+	routes    []*Route // indexed by group - 1
+
+	connections atomic.Uint64                 // see Connections
+	other       atomic.Pointer[otherCluster]  // cleared whenever this cluster answers with a quorum
+	denial      atomic.Pointer[catalog.Error] // see Denied; changed under mu
+	triedSeeds  atomic.Bool                   // the first call of dialSeeds has ended
+
+	mu        sync.Mutex
+	members   map[statemachine.NodeID]*member // all but this process
+	seeds     map[string]error                // the addresses that failed in the last dialSeeds
+	rejected  error                           // ErrRejected or nil, according to that call
+	roundTrip time.Duration                   // of the latest connection
+	changed   wait.Signal                     // broadcast when the members change, or a dial or dialSeeds ends
+}
+
+// member is the connection state of another process. It is guarded by Router.mu.
+type member struct {
+	address  string
+	resolved string       // the address whose host has been looked up, or is being looked up
+	conn     *remote.Conn // nil if not connected
+	err      error        // why the last dial or connection failed
+	dialing  bool
+	dialAt   time.Time // earliest time for the next dial
+	backoff  wait.Backoff
+
+	failingSince time.Time // start of the current series of failed dials, or zero
+	warned       bool      // the series has been logged as a warning
+}
+
+const (
+	// nextTimeout is how long a connection to another cluster waits for Next.
+	nextTimeout = 5 * time.Second
+	// seedStagger is how long a dial to one seed may take before the next one starts.
+	// The value is from RFC 8305.
+	seedStagger = 250 * time.Millisecond
+	// The delays between rounds of dials to the seeds, until one has responded. They cannot
+	// scale with the election timeout, which a client learns from the first member.
+	minDiscoveryDelay = 50 * time.Millisecond
+	maxDiscoveryDelay = 2 * time.Second
+	// The same after a dial for which isOverload is true.
+	minOverloadDelay = 4 * time.Second
+	maxOverloadDelay = 32 * time.Second
+	// unreachableLogDelay keeps a normal restart of a member from causing a warning.
+	unreachableLogDelay = 10 * time.Second
+)
+
+// New returns a Router. It does nothing until Start is called.
+func New(cfg Config) *Router {
+	r := &Router{
+		cfg:        cfg,
+		needSeeds:  make(chan struct{}, 1),
+		recovered:  make(chan func(*Router)),
+		rolledBack: make(chan struct{}, 1),
+		connected:  make(chan struct{}),
+		members:    map[statemachine.NodeID]*member{},
+		seeds:      map[string]error{},
+	}
+	r.ctx, r.cancel = context.WithCancel(context.Background())
+	return r
+}
+
+// initLocked creates and starts the routes, all of which begin at the same member.
+func (r *Router) initLocked(cluster protocol.Cluster, first target) {
+	r.cluster = cluster
+	r.timing = newTiming(cluster.ElectionTimeout)
+	r.updateLocked(cluster)
+	for i := range cluster.Groups {
+		rt := newRoute(r, statemachine.GroupID(i+1), first)
+		rt.sink = r.cfg.NewSink(cluster, rt)
+		r.routes = append(r.routes, rt)
+	}
+	// A session may propose as soon as connected is closed. Attach first, so that the member is
+	// asked for the session's events before it is asked to cause any.
+	for _, rt := range r.routes {
+		first.Attach(rt.Group)
+	}
+	close(r.connected)
+	if r.ctx.Err() != nil {
+		return
+	}
+	for _, rt := range r.routes {
+		r.wg.Go(rt.run)
+	}
+	r.wg.Go(r.keepStandbys)
+}
+
+// Initialized returns a channel that is closed when Connected becomes true. A Sink must
+// not call Route.Propose before then, because the route may not have its Sink yet.
+func (r *Router) Initialized() <-chan struct{} { return r.connected }
+
+// updateLocked applies a new description of the cluster.
+func (r *Router) updateLocked(cluster protocol.Cluster) {
+	old := r.latest.Swap(&cluster) // nil in the first call, when there are no members or routes yet
+	for id, m := range r.members {
+		// When a member is replaced, its old process may keep running without learning of it. It
+		// sends empty frames, so its connection would stay open, and the new process, which has the
+		// same ID, would never be dialed.
+		_, listed := cluster.Members[id]
+		replaced := cluster.Stores[id] != old.Stores[id]
+		if !listed || replaced {
+			delete(r.members, id)
+			if m.conn != nil {
+				m.conn.Close()
+			}
+		}
+	}
+	for id, address := range cluster.Members {
+		// A member that has moved must not wait for a dial of its old address, which may take seconds.
+		if m := r.members[id]; m != nil && (m.conn != nil || m.address == address) {
+			m.address = address
+		} else if id != r.cfg.Process.Node {
+			r.members[id] = &member{address: address, backoff: wait.Backoff{Base: r.timing.minRedialDelay, Limit: r.timing.maxRedialDelay}}
+		}
+	}
+	for _, m := range r.members {
+		r.resolveLocked(m)
+	}
+	for i, rt := range r.routes {
+		if !reflect.DeepEqual(old.Placement[i], cluster.Placement[i]) {
+			wait.Notify(rt.moved)
+		}
+		if !rt.Active() && rt.keptByMember() {
+			// The member may be ready already, and must stay so unless the first search fails.
+			rt.ready.Store(true)
+			rt.activate()
+		}
+		if old.Recovering && !cluster.Recovering {
+			// Route.Propose has dropped every proposal until now.
+			rt.sink.Resend()
+		}
+	}
+	r.changed.Broadcast()
+	r.cfg.OnChange()
+}
+
+// resolveLocked looks up a member's host in the background, so that the endpoint remembers the
+// answer. Suppose that a client has needed only one member, that DNS fails, and that the member
+// then crashes. Without an earlier lookup, the client could reach none of the others.
+//
+// A failed lookup is repeated at the next change of the cluster. The name of a new member often
+// appears only when it starts, and it receives replicas after that.
+func (r *Router) resolveLocked(m *member) {
+	if m.resolved == m.address || r.cfg.Endpoint == nil || r.ctx.Err() != nil {
+		return
+	}
+	m.resolved = m.address
+	host, _, _ := net.SplitHostPort(m.address) // a dial reports a malformed address
+	r.wg.Go(func() {
+		if _, err := r.cfg.Endpoint.LookupHost(r.ctx, host); err != nil {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			m.resolved = ""
+		}
+	})
+}
+
+// learnLocked applies another member's description of the cluster unless it is older. A
+// description with the same version is applied too, because addresses can change within a version.
+// While a member's own replicas run, it uses only the description of its own host.
+func (r *Router) learnLocked(c protocol.Cluster) {
+	_, isMember := c.Members[r.cfg.Process.Node] // the host of a spare learns of changes only later
+	if (r.runningLocal() == nil || !isMember) && c.Version >= r.latest.Load().Version {
+		r.updateLocked(c)
+	}
+}
+
+// Start begins to use the local host, or to dial the seeds.
+func (r *Router) Start() {
+	if r.cfg.Local == nil {
+		r.wg.Go(r.discover)
+		return
+	}
+	local, _ := r.cfg.Local.Local()
+	r.setLocal(local) // so that a member that has a catalog is connected when Open returns
+	r.wg.Go(r.followHost)
+}
+
+// Next blocks until the process reaches a cluster that replaces its own; see shouldFollow. It returns a
+// started Router that is connected to that cluster, or nil if ctx is done first. The two
+// Routers share only the local host, and the caller must close both.
+//
+// On a member, Next also returns when a group has lost entries that the process has seen. The
+// new Router then serves the same cluster, with new sessions.
+func (r *Router) Next(ctx context.Context, newSink func(protocol.Cluster, *Route) Sink) *Router {
+	var prepare func(next *Router)
+	select {
+	case prepare = <-r.recovered:
+	case <-r.rolledBack:
+		prepare = func(next *Router) { next.restartSessions(r) }
+	case <-ctx.Done():
+		return nil
+	}
+	next := New(r.cfg)
+	next.cfg.NewSink = newSink
+	prepare(next)
+	next.Start()
+	return next
+}
+
+// Disconnect permanently stops all traffic with the cluster. It does not block.
+func (r *Router) Disconnect() { r.cancel() }
+
+// Close closes the connections. Afterwards, only the local host can still call a Sink.
+func (r *Router) Close() {
+	// initLocked starts the routes under mu, unless ctx is canceled. Canceling under mu ensures
+	// that it starts none while Wait is running.
+	r.mu.Lock()
+	r.cancel()
+	r.mu.Unlock()
+	r.wg.Wait()
+}
+
+// Cluster returns the cluster's description, or false if this process has not yet
+// reached the cluster.
+func (r *Router) Cluster() (protocol.Cluster, bool) {
+	if !r.Connected() {
+		return protocol.Cluster{}, false
+	}
+	return *r.latest.Load(), true
+}
+
+// Policy returns the last known policy of this process, or nil if it has none. The Router must be
+// connected.
+func (r *Router) Policy() *policy.Policy { return r.latest.Load().Policy }
+
+// Connected reports whether the cluster and its routes are known.
+func (r *Router) Connected() bool { return wait.IsClosed(r.connected) }
+
+// Connecting reports whether a client's first attempt to reach its seeds is still in progress.
+func (r *Router) Connecting() bool {
+	return r.cfg.Local == nil && !r.Connected() && !r.triedSeeds.Load()
+}
+
+// Connections returns the number of connections that have been established so far.
+func (r *Router) Connections() uint64 { return r.connections.Load() }
+
+// ErrRejected means that no seed address accepted the handshake and at least half
+// rejected it. Fewer rejections may just be stale DNS records. Peers has the details.
+var ErrRejected = errors.New("no seed accepted this client")
+
+// Denied returns an error that wraps catalog.ErrPermissionDenied if this client has no connection, and a
+// member has said in the last round of dials to the seeds that its tenant is denied. Otherwise it returns nil.
+//
+// One member's answer is not enough, because members reload their policy files at different times. The
+// Router keeps dialing as in any outage, so the client continues once a member accepts it.
+func (r *Router) Denied() error {
+	if denial := r.denial.Load(); denial != nil {
+		return denial
+	}
+	return nil
+}
+
+// WaitConnected blocks until Connected is true. It returns ErrRejected or ctx.Err()
+// otherwise. It also fails while Denied does.
+func (r *Router) WaitConnected(ctx context.Context) error {
+	for !r.Connected() {
+		r.mu.Lock()
+		changed := r.changed.Next()
+		err := cmp.Or(r.Denied(), r.rejected)
+		r.mu.Unlock()
+		if err != nil {
+			return err
+		}
+		select {
+		case <-r.connected:
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return r.Denied()
+}
+
+// Admin sends a request to a member that has the catalog or the group concerned, and retries
+// like Route.Query. A stale request goes to any member. Connected must be true.
+func (r *Router) Admin(ctx context.Context, req protocol.AdminRequest) (result protocol.AdminResult, err error) {
+	group := catalog.StorageGroup
+	switch {
+	case req.Revoke != nil:
+		group = protocol.GroupOf(req.Revoke.Key, len(r.routes))
+	case req.Detached != nil:
+		group = protocol.GroupOf(req.Detached.Key, len(r.routes))
+	case req.Raise != nil:
+		group = req.Raise.Group
+	case req.ReadUsage != nil:
+		group = req.ReadUsage.Group
+	}
+	err = r.routes[group-1].retry(ctx, false, func(ctx context.Context, t target) (err error) {
+		if req.Stale {
+			result, err = r.describeStale(ctx, req)
+		} else {
+			result, err = t.Admin(ctx, req)
+		}
+		return err
+	})
+	return result, err
+}
+
+// describeStale returns the response of the local host, or else that of any connected member.
+func (r *Router) describeStale(ctx context.Context, req protocol.AdminRequest) (protocol.AdminResult, error) {
+	if local := r.runningLocal(); local != nil {
+		return local.Admin(ctx, req)
+	}
+	members := slices.Collect(maps.Keys(r.latest.Load().Members))
+	return askAny(ctx, r.conns(members), func(ctx context.Context, conn *remote.Conn) (protocol.AdminResult, error) {
+		return conn.Admin(ctx, req)
+	})
+}
+
+// conns returns the open connections to the given members.
+func (r *Router) conns(ids []statemachine.NodeID) (conns []*remote.Conn) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, id := range ids {
+		if r.hasConnLocked(id) {
+			conns = append(conns, r.members[id].conn)
+		}
+	}
+	return conns
+}
+
+// askAny returns the first response that ask gets from one of conns. It is for requests that
+// need no quorum: without one, checks cannot tell which members work.
+func askAny[T any](ctx context.Context, conns []*remote.Conn, ask func(context.Context, *remote.Conn) (T, error)) (result T, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var first sync.Once
+	err = errors.New("no member responded")
+	staggered(ctx, conns, func(conn *remote.Conn) {
+		if response, failed := ask(ctx, conn); failed == nil {
+			first.Do(func() { result, err = response, nil })
+			cancel()
+		}
+	})
+	return result, err
+}
+
+// pick returns one of ids, which must not be empty. It prefers a connected member.
+func (r *Router) pick(ids []statemachine.NodeID) (id statemachine.NodeID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, i := range rand.Perm(len(ids)) {
+		id = ids[i]
+		if r.hasConnLocked(id) {
+			break
+		}
+	}
+	return id
+}
+
+func (r *Router) hasConnLocked(id statemachine.NodeID) bool {
+	return r.members[id] != nil && r.members[id].conn != nil
+}
+
+// Peers returns the state of the connections to the members, sorted by ID, followed by
+// the seed addresses that failed. After the first connection, it lists only seeds that
+// belong to another cluster.
+func (r *Router) Peers() (peers []protocol.Peer) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(r.members)) {
+		m := r.members[id]
+		peers = append(peers, protocol.Peer{Node: id, Address: m.address, Reachable: m.conn != nil, Err: m.err})
+	}
+	for _, address := range slices.Sorted(maps.Keys(r.seeds)) {
+		if err := r.seeds[address]; r.reportsSeed(err) {
+			peers = append(peers, protocol.Peer{Address: address, Err: err})
+		}
+	}
+	return peers
+}
+
+// reportsSeed reports whether the result of dialing a seed is worth logging and listing in Peers.
+// Before the first connection, every failure is. Afterwards, only a seed of another cluster is, or
+// one that explains an outage.
+func (r *Router) reportsSeed(err error) bool {
+	return err != nil && !r.Connected() || errors.Is(err, protocol.ErrClusterChanged) || errors.As(err, new(protocol.OutageError))
+}
+
+// checkTime estimates how much of a check of a member is spent between this process and that
+// member: one round trip, and three more if the check needs a dial.
+func (r *Router) checkTime(id statemachine.NodeID) time.Duration {
+	const dialRoundTrips = 3
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case id == r.cfg.Process.Node:
+		return 0
+	case r.hasConnLocked(id):
+		return min(r.members[id].conn.RoundTrip(), r.timing.maxRoundTrip)
+	}
+	return (dialRoundTrips + 1) * min(r.roundTrip, r.timing.maxRoundTrip)
+}
+
+// reach returns the means of reaching a member, for a check.
+func (r *Router) reach(ctx context.Context, id statemachine.NodeID) (protocol.Member, error) {
+	if id == r.cfg.Process.Node {
+		if local := r.runningLocal(); local != nil {
+			return local, nil
+		}
+		return nil, errors.New("the local replicas have stopped")
+	}
+	conn, err := r.connect(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return conn, nil
+}
+
+// connect returns a connection to a member. It keeps dialing until ctx is done.
+func (r *Router) connect(ctx context.Context, id statemachine.NodeID) (*remote.Conn, error) {
+	for ctx.Err() == nil {
+		r.mu.Lock()
+		m := r.members[id]
+		if m == nil {
+			r.mu.Unlock()
+			return nil, fmt.Errorf("node %d is not a member", id)
+		}
+		conn := m.conn
+		changed := r.changed.Next()
+		if conn == nil && !m.dialing {
+			m.dialing = true
+			address := m.address
+			delay := time.Until(m.dialAt)
+			r.wg.Go(func() { r.redial(id, m, address, delay) })
+		}
+		r.mu.Unlock()
+		if conn != nil && conn.Err() == nil {
+			return conn, nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+	return nil, ctx.Err()
+}
+
+// redial dials a member once, after a delay. All routes share the result.
+func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay time.Duration) {
+	if !wait.Sleep(r.ctx, delay) {
+		return
+	}
+	start := time.Now()
+	reached, err := r.dial(r.ctx, address)
+	if err == nil && reached != id {
+		err = fmt.Errorf("address belongs to node %d", reached)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err == nil {
+		m.backoff.Reset()
+	} else if m.conn == nil {
+		r.logFailure(address, m.err, err, m.recordFailedDial(start))
+		m.err = err
+	}
+	m.dialing = false
+	m.backoff.Limit = r.timing.maxRedialDelay
+	// A dial that reaches no listener costs the member nothing. A long delay would only outlast the outage.
+	noListener := errors.Is(err, transport.ErrUnreachable) && !errors.Is(err, transport.ErrHandshake)
+	if errors.Is(err, protocol.ErrOverQuota) || r.crowded() && !noListener {
+		m.backoff.Limit = maxOverloadDelay
+	}
+	m.dialAt = time.Now().Add(m.backoff.Next())
+	r.changed.Broadcast()
+}
+
+// recordFailedDial notes that a dial that began at start has failed. It returns true once for each
+// series of failures, when the series has lasted for unreachableLogDelay.
+func (m *member) recordFailedDial(start time.Time) (lasting bool) {
+	// A member is dialed only while a search needs it. After a pause, it may have been up since the
+	// previous failure, so a new series begins.
+	paused := start.Sub(m.dialAt) > unreachableLogDelay
+	if m.failingSince.IsZero() || paused {
+		m.failingSince = start
+		m.warned = false
+	}
+	if m.warned || time.Since(m.failingSince) < unreachableLogDelay {
+		return false
+	}
+	m.warned = true
+	return true
+}
+
+// logFailure logs that address could not be reached. previous is the error of the attempt before,
+// or nil.
+//
+// The first failure in a series is routine, because members restart, and is logged at level Info.
+// A warning follows if lasting is true, and for the first failure that is a rejection, a denial or
+// ErrClusterChanged. On a member logFailure logs nothing, because the host already logs the state of
+// its peers.
+func (r *Router) logFailure(address string, previous, err error, lasting bool) {
+	if r.cfg.Local != nil || r.ctx.Err() != nil {
+		return
+	}
+	became := func(target error) bool { return errors.Is(err, target) && !errors.Is(previous, target) }
+	switch {
+	case lasting || became(transport.ErrRejected) || became(catalog.ErrPermissionDenied) || became(protocol.ErrClusterChanged):
+		r.cfg.Logger.Warn("cannot reach member", "address", address, "cause", err)
+	case previous == nil:
+		r.cfg.Logger.Info("no connection to member", "address", address, "cause", err)
+	}
+}
+
+// dial connects to address and registers the connection under the ID of the member
+// that answers.
+func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID, error) {
+	conn, err := remote.Dial(ctx, r.cfg.Endpoint, address, r.cfg.Secret, r.cfg.Process.Instance)
+	if err != nil {
+		return 0, err
+	}
+	used, err := r.register(conn)
+	if errors.Is(err, protocol.ErrClusterChanged) && r.shouldFollow(ctx, conn) && r.follow(ctx, address, conn.Cluster.ID) {
+		err = nil
+	}
+	if !used {
+		conn.Close()
+	}
+	return conn.Node, err
+}
+
+// register starts using conn, unless its member has a connection that is not expiring.
+// A client's first connection also creates the routes.
+//
+// If used is false, the caller must close conn. The error
+// says why the member must not be used: it was removed or replaced, or belongs to another cluster.
+func (r *Router) register(conn *remote.Conn) (used bool, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.monitor(conn)
+	c := conn.Cluster
+	_, listed := c.Members[conn.Node]
+	switch {
+	case !listed:
+		return false, fmt.Errorf("node %d was removed", conn.Node)
+	case !r.Connected():
+		r.denial.Store(nil) // before WaitConnected can return
+		r.initLocked(c, target{conn, conn.Node})
+		r.cfg.Logger.Info("connected to cluster", "member", conn.Node, "cluster_id", c.ID.String(), "generation", c.Generation)
+	case c.ID != r.cluster.ID || c.Groups != r.cluster.Groups:
+		return false, r.otherClusterError(conn)
+	case c.Version > r.latest.Load().Version, !reflect.DeepEqual(c.Policy, r.Policy()):
+		r.learnLocked(c)
+	}
+	m := r.members[conn.Node]
+	switch {
+	case m == nil || c.Stores[conn.Node] != r.latest.Load().Stores[conn.Node]:
+		return false, fmt.Errorf("node %d was removed or replaced", conn.Node)
+	case m.conn != nil && m.conn.Expiring():
+		m.conn.Close() // its routes continue on conn; see Route.useReplacement
+	case m.conn != nil:
+		return false, nil
+	}
+	m.conn = conn
+	r.denial.Store(nil)
+	r.roundTrip = conn.RoundTrip()
+	r.connections.Add(1)
+	m.err = nil
+	m.failingSince = time.Time{}
+	r.changed.Broadcast()
+	r.wg.Go(func() {
+		for conn.WaitExpiring() {
+			_, _ = r.dial(r.ctx, conn.Address) // closes conn if it reaches the same member
+		}
+	})
+	r.wg.Go(func() {
+		defer context.AfterFunc(r.ctx, conn.Close)()
+		conn.Run(func(g statemachine.GroupID) protocol.Sink { return source{r.routes[g-1], conn} }, func(c protocol.Cluster) {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.learnLocked(c)
+		})
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if m.conn != conn { // replaced
+			return
+		}
+		m.conn = nil
+		m.err = conn.Err()
+		if r.members[conn.Node] == m {
+			r.logFailure(m.address, nil, m.err, false)
+		}
+		r.changed.Broadcast()
+	})
+	return true, nil
+}
+
+// discover runs on a client. It dials the seeds until one responds, and again whenever a route
+// needs more connections. The addresses in the cluster's description may not be enough for that:
+// the members may have moved, or this client may be unable to use the addresses that they use
+// among themselves.
+func (r *Router) discover() {
+	// dialSeeds stops at the first seed that responds. Look up the others now; see resolveLocked.
+	for _, seed := range r.cfg.Seeds {
+		host, _, _ := net.SplitHostPort(seed) // validated by Connect
+		r.wg.Go(func() { _, _ = r.cfg.Endpoint.LookupHost(r.ctx, host) })
+	}
+	delay := wait.Backoff{Base: minDiscoveryDelay, Limit: maxDiscoveryDelay}
+	overloaded := wait.Backoff{Base: minOverloadDelay, Limit: maxOverloadDelay}
+	for r.ctx.Err() == nil && !r.Connected() {
+		r.dialSeeds(r.Connected)
+		r.triedSeeds.Store(true)
+		wait.Sleep(r.ctx, r.seedDelay(delay.Next(), &overloaded))
+	}
+	for {
+		select {
+		case <-r.needSeeds:
+		case <-r.ctx.Done():
+			return
+		}
+		if !r.hasEnough() {
+			r.dialSeeds(r.hasEnough)
+			pause := r.timing.seedPause
+			if r.crowded() {
+				pause += rand.N(r.timing.standbyInterval)
+			}
+			wait.Sleep(r.ctx, pause)
+		}
+	}
+}
+
+// seedDelay returns usual, or the next delay of overloaded if the last round of dials has failed because
+// of a seed that is overloaded.
+func (r *Router) seedDelay(usual time.Duration, overloaded *wait.Backoff) time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.Connected() && slices.ContainsFunc(slices.Collect(maps.Values(r.seeds)), isOverload) {
+		return overloaded.Next()
+	}
+	return usual
+}
+
+// isOverload reports whether a dial has failed in a way that more dials would make worse.
+func isOverload(err error) bool {
+	return errors.Is(err, protocol.ErrOverQuota) || errors.Is(err, transport.ErrHandshakeTimeout)
+}
+
+// hasEnough reports whether enough members are connected, so that the seeds need not be dialed.
+//
+// When a leader crashes, every client searches at once and finds that member missing. If that
+// sent them all to the seeds, the surviving members would face a burst of handshakes during the
+// election. Connections to a majority of a group are enough for a search, because a majority
+// includes a member of any quorum. Only a route that is no longer ready needs every member.
+func (r *Router) hasEnough() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	found := func(id statemachine.NodeID) bool {
+		return r.hasConnLocked(id) || r.members[id] != nil && errors.Is(r.members[id].err, protocol.ErrOverQuota)
+	}
+	for _, rt := range r.routes {
+		hosts := rt.placement().All()
+		missing := len(slices.DeleteFunc(slices.Clone(hosts), found))
+		if !rt.Active() || missing == 0 {
+			continue
+		}
+		hasMajority := len(hosts)-missing >= catalog.Quorum(len(hosts))
+		if !rt.ready.Load() || (rt.searching.Load() && !hasMajority) {
+			return false
+		}
+	}
+	return true
+}
+
+// dialSeeds dials each address of each seed once, in random order, until done
+// reports true.
+func (r *Router) dialSeeds(done func() bool) {
+	ctx, cancel := context.WithCancel(r.ctx)
+	defer cancel()
+	var denial *catalog.Error
+	failed := map[string]error{}
+	record := func(address string, err error) {
+		if done() {
+			cancel()
+		}
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		errors.As(err, &denial)
+		if r.reportsSeed(err) {
+			r.logFailure(address, r.seeds[address], err, false) // the Coordinator warns of a long wait
+			failed[address] = err
+			r.seeds[address] = err
+		}
+	}
+	staggered(ctx, r.cfg.Seeds, func(seed string) {
+		host, port, _ := net.SplitHostPort(seed) // validated by Connect
+		hosts, err := r.cfg.Endpoint.LookupHost(ctx, host)
+		record(seed, err)
+		staggered(ctx, hosts, func(host string) {
+			address := net.JoinHostPort(host, port)
+			if !r.connectedTo(address) {
+				_, err := r.dial(ctx, address)
+				record(address, err)
+			}
+		})
+	})
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !slices.ContainsFunc(slices.Collect(maps.Keys(r.members)), r.hasConnLocked) {
+		r.denial.Store(denial)
+	}
+	r.seeds = failed
+	r.rejected = nil
+	rejections := 0
+	for _, err := range failed {
+		if errors.Is(err, transport.ErrRejected) {
+			rejections++
+		}
+	}
+	if !r.Connected() && rejections > 0 && 2*rejections >= len(failed) {
+		r.rejected = ErrRejected
+	}
+	r.changed.Broadcast()
+}
+
+// connectedTo reports whether address is that of a connected member. A seed's address is not enough,
+// because a load balancer may lead to another member next time.
+func (r *Router) connectedTo(address string) bool {
+	return slices.ContainsFunc(r.Peers(), func(p protocol.Peer) bool { return p.Reachable && p.Address == address })
+}
+
+// staggered calls fn for each item in random order, until ctx is done. A call starts
+// when the previous one returns or has run for seedStagger. It waits for all calls.
+//
+// transport.Endpoint.Dial staggers the addresses of one host in the same way, but ends with the
+// first handshake. dialSeeds may need several members, and the outcome for each address.
+func staggered[T any](ctx context.Context, items []T, fn func(T)) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for _, i := range rand.Perm(len(items)) {
+		if ctx.Err() != nil {
+			return
+		}
+		running, cancel := context.WithCancel(ctx)
+		wg.Go(func() {
+			defer cancel()
+			fn(items[i])
+		})
+		wait.Sleep(running, seedStagger)
+	}
+}

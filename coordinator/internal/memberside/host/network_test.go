@@ -1,0 +1,72 @@
+package host
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/transport"
+)
+
+func TestServe_ClientsReachOnlyRelay(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1)
+		for _, self := range []transport.Identity{{Cluster: "test", Client: "worker"}, {Cluster: "test", Client: "alice", Admin: true}} {
+			client := cl.endpoint(self, "client")
+			defer client.Close()
+			for _, service := range []string{protocol.ServiceSeeds, protocol.ServiceReports, protocol.ServiceRaft, protocol.ServiceSnapshot, "other", ""} {
+				if self.Admin && service == protocol.ServiceSeeds {
+					continue // for a recovery
+				}
+				_, _, err := client.Dial(t.Context(), address(1), service, nil)
+				var rejected *transport.RejectedError
+				require.ErrorAs(t, err, &rejected, service)
+				require.Equal(t, transport.CodeIdentity, rejected.Code, service)
+			}
+		}
+
+		member := cl.endpoint(transport.Identity{Cluster: "test", Node: 2}, address(2))
+		defer member.Close()
+		_, _, err := member.Dial(t.Context(), address(1), "other", nil)
+		require.ErrorContains(t, err, `unknown service "other"`)
+	})
+}
+
+// Open binds the address before it opens the directory. The bubble detects a leaked goroutine.
+func TestOpen_FailureReleasesAddress(t *testing.T) {
+	for _, name := range []string{"identity.json", datadir.RaftDir} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, cl *cluster) {
+				cl.peers = []nodeID{1}
+				cl.start(1)
+				cl.waitReady(1)
+				cl.stop(1)
+				path := filepath.Join(cl.store(1), name)
+				require.NoError(t, os.RemoveAll(path))
+				require.NoError(t, os.WriteFile(path, []byte("damaged"), 0o600))
+				require.Error(t, cl.open(1))
+
+				require.NoError(t, datadir.CheckFree(cl.dir(1)))
+				require.NoError(t, os.RemoveAll(cl.dir(1)))
+				cl.start(1)
+			})
+		})
+	}
+}
+
+func TestOpen_AddressInUse(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1)
+		err := cl.open(1)
+		require.ErrorIs(t, err, transport.ErrAddressInUse)
+		require.ErrorIs(t, err, datadir.ErrInUse)
+
+		cl.configure = func(cfg *Config) { cfg.Listen = address(1) }
+		require.ErrorIs(t, cl.open(2), transport.ErrAddressInUse)
+		require.NoDirExists(t, cl.dir(2))
+	})
+}

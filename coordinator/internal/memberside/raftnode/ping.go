@@ -1,0 +1,187 @@
+package raftnode
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// pinger sends a ping to each peer at a fixed rate, however many groups they share. Unlike a
+// heartbeat, a ping waits neither for the disk nor for Dragonboat. Pings have three purposes:
+//
+//   - A peer from which nothing arrives is silent; see protocol.PeerSilence. If it leads, failoverLoop
+//     replaces it. Otherwise failoverLoop does not wait for its suspicion.
+//   - They carry the samples and round-trip times for latencyMonitor.
+//   - They keep the streams between followers open. A dial takes three round trips, and an election
+//     only two. Suppose that B campaigns and dials C, and that C then dials B to answer. With 280 ms
+//     between them, the answer arrives after two seconds, by which time both have campaigned again.
+//
+// It is safe for concurrent use.
+type pinger struct {
+	groups   groupTable
+	senders  *senders
+	election time.Duration
+	silent   chan<- struct{} // wakes failoverLoop
+	start    time.Time       // origin of the timestamps in pings
+
+	mu    sync.Mutex
+	peers map[statemachine.NodeID]*pingedPeer
+}
+
+// pingedPeer is what has arrived from one peer.
+type pingedPeer struct {
+	silence *protocol.PeerSilence
+	stream  *transport.Stream // of the last frame; may be nil
+	reads   uint64            // stream.Reads when data last arrived from the peer
+
+	ping    PingMessage // the last one
+	arrived time.Time   // of ping; zero once it has been echoed
+
+	lastRoundTrip time.Duration // see pinger.roundTripLocked
+}
+
+func newPinger(cfg Config, groups groupTable, senders *senders, silent chan<- struct{}) *pinger {
+	return &pinger{
+		groups:   groups,
+		senders:  senders,
+		election: cfg.ElectionTimeout,
+		silent:   silent,
+		start:    time.Now(),
+		peers:    map[statemachine.NodeID]*pingedPeer{},
+	}
+}
+
+// run sends pings, finds silent peers and drives latency until ctx ends.
+func (p *pinger) run(ctx context.Context, latency *latencyMonitor) {
+	interval := protocol.PingInterval(p.election)
+	nextPing := time.Now()
+	nextCleanup := nextPing
+	due := nextPing
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-timer.C:
+		}
+		now := time.Now()
+		late := now.Sub(due)
+		peers := p.groups.peers()
+		latency.step(now, late)
+		if overdue := now.Sub(nextPing); overdue >= 0 {
+			p.send(peers, latency)
+			if now.After(nextCleanup) { // the senders of all peers have just been used
+				p.senders.stopUnused()
+				nextCleanup = now.Add(p.election)
+			}
+			// Keep the phase. A timer that started whenever a CPU quota resumed the process would
+			// measure only the end of each pause.
+			nextPing = now.Add(interval - overdue%interval)
+		}
+		due = p.findSilent(peers, now, late, nextPing)
+		timer.Reset(time.Until(due))
+	}
+}
+
+// send pings the peers, and passes the pings that they have sent since the last call to latency.
+func (p *pinger) send(peers map[statemachine.NodeID]bool, latency *latencyMonitor) {
+	out := outbox[PingMessage]{}
+	p.mu.Lock()
+	for node := range peers {
+		ping := PingMessage{To: node, Sent: time.Since(p.start)}
+		latency.addSample(&ping)
+		if peer := p.peerLocked(node); !peer.arrived.IsZero() {
+			ping.Echo = peer.ping.Sent + time.Since(peer.arrived)
+			latency.receive(node, peer.ping, peer.arrived.Sub(p.start))
+			peer.arrived = time.Time{}
+		}
+		out.add(node, ping)
+	}
+	p.mu.Unlock()
+	out.send(p.senders)
+}
+
+// findSilent wakes failoverLoop if a peer has become silent. It returns the time of the next check,
+// which is at most next. late is as in protocol.PeerSilence.Check.
+func (p *pinger) findSilent(peers map[statemachine.NodeID]bool, now time.Time, late time.Duration, next time.Time) time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for node, peer := range p.peers {
+		if !peers[node] {
+			delete(p.peers, node)
+			continue
+		}
+		if peer.stream != nil && peer.stream.Reads() != peer.reads { // a large frame is arriving
+			peer.recordHeard()
+		}
+		deadline, becameSilent := peer.silence.Check(now, late, p.roundTripLocked(node))
+		if becameSilent {
+			wait.Notify(p.silent)
+		}
+		if !deadline.IsZero() && deadline.Before(next) {
+			next = deadline
+		}
+	}
+	return next
+}
+
+// roundTripLocked returns the round-trip time to a peer, as measured by the handshake of the stream
+// to it. If that stream has broken, so may the peer's, and its pings must first wait for a dial.
+func (p *pinger) roundTripLocked(node statemachine.NodeID) time.Duration {
+	const dialRoundTrips = 3
+	peer := p.peers[node]
+	if address, err := p.senders.cfg.Resolve(node); err == nil {
+		if roundTrip := p.senders.get(address).roundTrip.Load(); roundTrip > 0 {
+			peer.lastRoundTrip = time.Duration(roundTrip)
+			return peer.lastRoundTrip
+		}
+	}
+	return (dialRoundTrips + 1) * peer.lastRoundTrip
+}
+
+// peerLocked returns the record of a peer, and creates it if necessary.
+func (p *pinger) peerLocked(node statemachine.NodeID) *pingedPeer {
+	if p.peers[node] == nil {
+		p.peers[node] = &pingedPeer{silence: protocol.NewPeerSilence(p.election)}
+	}
+	return p.peers[node]
+}
+
+// recordFrame records that a frame of protocol.ServiceRaft has arrived on a stream.
+func (p *pinger) recordFrame(stream *transport.Stream) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	peer := p.peerLocked(statemachine.NodeID(stream.Peer().Node))
+	if stream != peer.stream { // the peer may have restarted, which was no pause
+		peer.silence.Restart(time.Now())
+		peer.stream = stream
+	}
+	peer.recordHeard()
+}
+
+func (p *pingedPeer) recordHeard() {
+	p.reads = p.stream.Reads()
+	p.silence.Heard(time.Now())
+}
+
+// receive records a ping from a peer.
+func (p *pinger) receive(from statemachine.NodeID, ping PingMessage) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	peer := p.peerLocked(from)
+	peer.ping = ping
+	peer.arrived = time.Now()
+}
+
+// silentSince returns when a peer was found silent, or the zero time if it is not silent.
+func (p *pinger) silentSince(node statemachine.NodeID) time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.peerLocked(node).silence.SilentSince()
+}

@@ -1,0 +1,212 @@
+package raftnode
+
+import (
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/lni/dragonboat/v4/config"
+	"github.com/lni/dragonboat/v4/raftio"
+	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftdir"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftlog"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
+)
+
+// timedLogFactory creates the node's log store, wrapped in a timedLog.
+type timedLogFactory struct {
+	config.LogDBFactory
+	writes  *writeMonitor
+	groups  groupTable
+	dir     raftdir.Dir
+	failure *failure
+	steps   *stepWorkerMonitor
+	onWrite func(entryBytes int) // see Config.OnLogWrite
+
+	store *raftlog.Store // set by Create
+}
+
+func newTimedLogFactory(cfg Config, factory config.LogDBFactory, groups groupTable) *timedLogFactory {
+	writes := &writeMonitor{
+		slowWrite: slowWriteTicks * cfg.timing().tick(),
+		delayed:   make(chan struct{}, 1),
+	}
+	return &timedLogFactory{LogDBFactory: factory, writes: writes, groups: groups, dir: cfg.dir(), failure: cfg.failure, onWrite: cfg.OnLogWrite}
+}
+
+// Create implements config.LogDBFactory.
+func (f *timedLogFactory) Create(cfg config.NodeHostConfig, busy config.LogDBCallback, dirs, walDirs []string) (raftio.ILogDB, error) {
+	log, err := f.LogDBFactory.Create(cfg, busy, dirs, walDirs)
+	if err != nil {
+		return nil, err
+	}
+	f.steps = &stepWorkerMonitor{workers: make([]stepWorker, cfg.Expert.Engine.ExecShards)}
+	f.store = log.(*raftlog.Store)
+	return timedLog{ILogDB: log, writes: f.writes, groups: f.groups, dir: f.dir, failure: f.failure, steps: f.steps, onWrite: f.onWrite}, nil
+}
+
+// timedLog measures the writes to the log store, and tells the replicas what it has saved.
+// An error from the store fails the Node, and nothing is written after the Node has failed.
+// It also edits what Dragonboat reads; see GetSnapshot and IterateEntries.
+type timedLog struct {
+	raftio.ILogDB
+	writes  *writeMonitor
+	groups  groupTable
+	dir     raftdir.Dir
+	failure *failure
+	steps   *stepWorkerMonitor
+	onWrite func(entryBytes int)
+}
+
+// SaveRaftState implements raftio.ILogDB. Dragonboat also calls it on every tick.
+func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
+	saves := &t.steps.workers[worker-1].saves
+	saves.Add(1)
+	defer saves.Add(1)
+	defer t.writes.notifyIfSlow(time.Now())
+	entryBytes := 0
+	for i := range updates {
+		for _, entry := range updates[i].EntriesToSave {
+			entryBytes += entry.Size()
+		}
+	}
+	if entryBytes > 0 {
+		w := t.writes.begin(worker)
+		defer w.End()
+	}
+	if t.onWrite != nil {
+		t.onWrite(entryBytes)
+	}
+	if err := t.write(func() error { return t.ILogDB.SaveRaftState(updates, worker) }); err != nil {
+		return err
+	}
+	t.groups.observeSaved(updates)
+	return nil
+}
+
+// write calls the store unless the Node has failed, and returns the Node's failure.
+func (t timedLog) write(call func() error) error {
+	if t.failure.err() == nil {
+		t.failure.set(pebbleutil.CatchPanic(call))
+	}
+	return t.failure.err()
+}
+
+// RemoveEntriesTo implements raftio.ILogDB. After a failure, Dragonboat may believe that the log
+// records a snapshot which it does not, and must not remove the entries.
+func (t timedLog) RemoveEntriesTo(group, replica, index uint64) error {
+	t.steps.otherCalls.Add(1)
+	defer t.steps.otherCalls.Add(-1)
+	return t.write(func() error { return t.ILogDB.RemoveEntriesTo(group, replica, index) })
+}
+
+// SaveSnapshots implements raftio.ILogDB. It runs on a snapshot worker, which must get no error.
+func (t timedLog) SaveSnapshots(updates []raftpb.Update) error {
+	_ = t.write(func() error { return t.ILogDB.SaveSnapshots(updates) })
+	return nil
+}
+
+// GetSnapshot implements raftio.ILogDB. It corrects the path of the file, which Dragonboat uses to
+// send the snapshot.
+//
+// Before Dragonboat removes a snapshot, it asserts that the recorded one is newer. It does so on a
+// snapshot worker or a sending goroutine, which must not panic. So GetSnapshot describes a snapshot
+// that is newer than any other if the Node has failed, and also if the replica is gone:
+//
+//  1. Leader A begins to send snapshot 100, and then takes snapshot 200.
+//  2. A's replica is removed from the group and deleted, with its record.
+//  3. The sending goroutine ends. It is the last user of snapshot 100, and removes it.
+func (t timedLog) GetSnapshot(group, replica uint64) (raftpb.Snapshot, error) {
+	snapshot, err := t.ILogDB.GetSnapshot(group, replica)
+	if t.failure.set(err) || t.groups.find(group, replica) == nil {
+		return raftpb.Snapshot{Index: math.MaxUint64}, nil
+	}
+	if snapshot.Index > 0 {
+		snapshot.Filepath = t.dir.SnapshotPath(snapshot)
+	}
+	return snapshot, nil
+}
+
+// ReadRaftState implements raftio.ILogDB. After a failure it keeps a replica from starting with the
+// result of GetSnapshot.
+func (t timedLog) ReadRaftState(group, replica, snapshot uint64) (raftio.RaftState, error) {
+	if err := t.failure.err(); err != nil {
+		return raftio.RaftState{}, err
+	}
+	return t.ILogDB.ReadRaftState(group, replica, snapshot)
+}
+
+// IterateEntries implements raftio.ILogDB. It stops after catchUpBytes, where Dragonboat would read
+// up to 64 MiB for one message.
+func (t timedLog) IterateEntries(entries []raftpb.Entry, size, group, replica, low, high, maxSize uint64) ([]raftpb.Entry, uint64, error) {
+	t.steps.otherCalls.Add(1)
+	defer t.steps.otherCalls.Add(-1)
+	limit := maxSize
+	if maxSize != math.MaxUint64 { // that value asks for all entries
+		limit = min(maxSize, catchUpBytes)
+	}
+	entries, size, err := t.ILogDB.IterateEntries(entries, size, group, replica, low, high, limit)
+	t.failure.set(err)
+	if size > limit && uint64(len(entries)) < high-low {
+		// Dragonboat takes missing entries for a gap in the log unless the size exceeds its own limit.
+		size = max(size, maxSize+1)
+	}
+	return entries, size, err
+}
+
+// slowWriteTicks is the duration above which a log write is followed by extra heartbeats;
+// see groupWatcher.sendExtraHeartbeats.
+const slowWriteTicks = electionTicks / 3
+
+// writeMonitor passes the timing of log writes to latencyMonitor and groupWatcher. It is safe for
+// concurrent use.
+type writeMonitor struct {
+	slowWrite time.Duration
+	begun     atomic.Bool   // a write of entries has begun
+	delayed   chan struct{} // a slow write has ended
+	writers   sync.Map      // Dragonboat's worker ID to *wait.Watchdog
+}
+
+// begin records that a worker begins to write entries. The caller must call End on the result.
+func (m *writeMonitor) begin(worker uint64) *wait.Watchdog {
+	stored, ok := m.writers.Load(worker)
+	if !ok {
+		stored, _ = m.writers.LoadOrStore(worker, new(wait.Watchdog))
+	}
+	w := stored.(*wait.Watchdog)
+	w.Begin()
+	m.begun.Store(true)
+	return w
+}
+
+// notifyIfSlow is called at the end of every write, with or without entries.
+func (m *writeMonitor) notifyIfSlow(start time.Time) {
+	if time.Since(start) > m.slowWrite {
+		wait.Notify(m.delayed)
+	}
+}
+
+// oldestRunning returns the start of the oldest write of entries that is still running, or zero.
+func (m *writeMonitor) oldestRunning() (oldest time.Time) {
+	for _, w := range m.writers.Range {
+		since, busy := w.(*wait.Watchdog).Since()
+		if busy && (oldest.IsZero() || since.Before(oldest)) {
+			oldest = since
+		}
+	}
+	return oldest
+}
+
+// takeLongest returns the longest write of entries since the last call, and reports whether
+// one is still running.
+func (m *writeMonitor) takeLongest() (longest time.Duration, running bool) {
+	for _, w := range m.writers.Range {
+		duration, busy := w.(*wait.Watchdog).TakeLongest()
+		longest = max(longest, duration)
+		running = running || busy
+	}
+	return longest, running
+}

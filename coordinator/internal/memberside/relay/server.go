@@ -1,0 +1,435 @@
+// Package relay serves a member's replicas to other processes, in the protocol of package wire.
+//
+// The [Server] checks each batch, and then forwards, delays or drops it. It never renews,
+// renumbers or retries one, so to the lock protocol it is just a network. Closing a connection
+// ends no lease.
+//
+// Everything that connections share is divided among their tenants, with packages fair
+// and budget. A read or proposal that waits for its turn never holds up the connection's reader or
+// writer, because the process's renewals and their confirmations pass through those.
+//
+// Taking turns bounds the work that is ahead of a request at one slot. It does not help in the
+// schedulers of Go and the kernel, where every request waits while the processors are busy. A member
+// cannot tell a flood from a busy service, so only the rate in a policy limits that; see rate.go.
+//
+// # Policies
+//
+// A member enforces the policies of its own file, which can differ from those of others. It does
+// not answer a forbidden Acquire itself, but replaces it with [statemachine.Deny]. Suppose that two
+// copies of a batch pass members with different policies. If one member answered with a denial while
+// the other's copy committed, the process would have two results for one request. With Deny, the only
+// result comes from the log.
+//
+// The right to lock a key includes the right to read it, so events need no filter for keys. A client
+// also checks its calls against its own policy, but enforcement does not depend on that.
+//
+// The Server closes and refuses the connections of a denied tenant. Once all members do, its leases
+// expire like those of a crashed process.
+package relay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math"
+	"reflect"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/fair"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/osutil"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Limits bounds the resources that clients can use. See member.ClientLimits.
+type Limits struct {
+	MaxConnections int
+	MaxSessions    int
+	MaxBytes       int
+	MaxWatches     int
+}
+
+// PerGroup returns the limits that apply in each group of a cluster.
+func (l Limits) PerGroup(groups int) statemachine.Limits {
+	return statemachine.Limits{Sessions: uint64(l.MaxSessions), Bytes: uint64(max(1, l.MaxBytes/groups))}
+}
+
+const (
+	// The documented limit of 256 MiB for the traffic of all connections has three parts.
+	//
+	// maxReceivingBytes is for the frames that are arriving, and maxBufferedBytes for the requests
+	// in progress and the unsent responses. They are separate because they need different rules for
+	// which connection to close; see fair.Budget. The rest is for the batches that are being
+	// decoded, each of which can take about 4 MiB.
+	maxReceivingBytes = 48 << 20
+	maxBufferedBytes  = 192 << 20
+	maxDecoding       = 4
+
+	// connsPerMember is the number of connections that a member may have regardless of
+	// Limits.MaxConnections. It needs one, but those that it has abandoned take seconds to end.
+	connsPerMember = 8
+
+	// maxEvaluating is the highest capacity of Server.evaluating; see evaluationSlots.
+	maxEvaluating = 4
+
+	// The limit on warnings about clients, which could otherwise flood the log.
+	logsPerSecond = 1
+	logBurst      = 10
+)
+
+// Server serves a member's replicas to other processes. It does not trust them.
+type Server struct {
+	// AlwaysCrowded is hooks.Env.Crowded. It must not change after the first call of Serve.
+	AlwaysCrowded bool
+	// MaxTTL is the member's own setting, which applies in addition to the cluster's. It must not change
+	// after the first call of Serve.
+	MaxTTL time.Duration
+
+	replicas protocol.Replicas
+	cluster  protocol.Cluster // as of NewServer
+	latest   atomic.Pointer[protocol.Cluster]
+	limits   Limits
+	logger   *slog.Logger
+	logLimit *rate.Limiter
+	secret   wire.Secret // see policy.Policy.Redact
+
+	ctx        context.Context // canceled by Stop, under mu
+	cancel     context.CancelFunc
+	describers map[bool]*describer // by AdminRequest.Stale
+
+	receiving   *fair.Budget
+	buffered    *fair.Budget
+	connections *fair.Quota     // except those in byMember
+	watches     *fair.Quota     // except those of members
+	decoding    *fair.Semaphore // see serverConn.checkBatch
+	// evaluating limits the number of read results that are being built. Their size
+	// is not known, and so not counted in buffered, until they are encoded.
+	evaluating *fair.Semaphore
+	attaching  []*fair.Semaphore // locks, indexed by group - 1; see serverConn.attach
+	windows    []windows         // indexed by group - 1
+	progress   []progress        // indexed by group - 1
+
+	mu       sync.Mutex
+	access   policy.Rules
+	rates    map[fair.Tenant]*rates
+	conns    map[*serverConn]struct{}
+	attached map[statemachine.Owner]*serverConn // see setAttached
+	byMember map[statemachine.NodeID]int        // see connsPerMember
+	byClient map[statemachine.Owner]int         // the number of connections of each client process
+}
+
+// NewServer returns a Server. The logger must not block.
+func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limits, logger *slog.Logger) *Server {
+	// Storage stalls if it cannot open a file, so clients get at most a third of the file
+	// descriptors. Pending handshakes in the transport can use a quarter.
+	if files, err := osutil.FileLimit(); err == nil {
+		limits.MaxConnections = min(limits.MaxConnections, int(min(files/3, math.MaxInt32)))
+	}
+	s := &Server{
+		MaxTTL:      cluster.MaxTTL,
+		replicas:    replicas,
+		cluster:     cluster,
+		limits:      limits,
+		logger:      logger,
+		logLimit:    rate.NewLimiter(logsPerSecond, logBurst),
+		secret:      wire.NewSecret(),
+		describers:  map[bool]*describer{false: {}, true: {}},
+		receiving:   fair.NewBudget(maxReceivingBytes, fair.EvictOldest),
+		buffered:    fair.NewBudget(maxBufferedBytes, fair.EvictLargest),
+		connections: fair.NewQuota(limits.MaxConnections, "client connections", "raise ClientLimits.MaxConnections and the open file limit"),
+		watches:     fair.NewQuota(limits.MaxWatches, "watches", "stop some, or raise ClientLimits.MaxWatches"),
+		decoding:    fair.NewSemaphore(maxDecoding),
+		evaluating:  fair.NewSemaphore(evaluationSlots(runtime.GOMAXPROCS(0))),
+		progress:    make([]progress, cluster.Groups),
+		rates:       map[fair.Tenant]*rates{},
+		conns:       map[*serverConn]struct{}{},
+		attached:    map[statemachine.Owner]*serverConn{},
+		byMember:    map[statemachine.NodeID]int{},
+		byClient:    map[statemachine.Owner]int{},
+	}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.latest.Store(&cluster)
+	for range cluster.Groups {
+		s.windows = append(s.windows, newWindows())
+		s.attaching = append(s.attaching, fair.NewSemaphore(1))
+	}
+	return s
+}
+
+// evaluationSlots returns the capacity of Server.evaluating, which leaves half of the processors to
+// other work. A large result takes milliseconds to build. If such results occupied every processor,
+// each step of each commit would wait in Go's scheduler until one of them was preempted.
+func evaluationSlots(processors int) int { return min(max(1, processors/2), maxEvaluating) }
+
+// SetCluster sends a changed description of the cluster to all peers. It does not block.
+//
+// The clients of a crowded member get no description if only the version has changed. That happens twice in
+// each graceful restart, and thousands of descriptions would delay the renewals during its failover.
+func (s *Server) SetCluster(cluster protocol.Cluster) {
+	previous := *s.latest.Swap(&cluster)
+	previous.Version = cluster.Version
+	changed := !reflect.DeepEqual(previous, cluster)
+	s.mu.Lock()
+	conns := slices.Collect(maps.Keys(s.conns))
+	s.mu.Unlock()
+	for _, c := range conns {
+		if changed || !c.crowded() {
+			c.queueCluster()
+		}
+	}
+}
+
+// queueCluster sends the description of the cluster to the peer. It does not block.
+func (c *serverConn) queueCluster() {
+	// Queue at most one description for each connection. It reads the latest one when it is
+	// written, so it also covers the changes that happen until then.
+	if !c.clusterQueued.Swap(true) {
+		c.respond(outgoing{latestCluster: true})
+	}
+}
+
+// Serve handles one connection and returns when it ends.
+func (s *Server) Serve(request *transport.Request) {
+	c := newServerConn(s, request.Peer)
+	defer c.close(nil) // also if it is refused
+	var release func()
+	c.rates, release = s.holdRates(c.tenant)
+	defer release()
+	err := c.readHello(request.Data)
+	if err == nil {
+		err = s.add(c)
+	}
+	if err != nil {
+		Refuse(request, err)
+		s.log(c, "refused client connection", err)
+		return
+	}
+	defer s.remove(c)
+	c.serve(request)
+	s.log(c, "closed client connection", context.Cause(c.ctx))
+}
+
+// Refuse tells the peer why it cannot be served at the moment. It does not reject the handshake,
+// because a client gives up when its seeds reject it.
+func Refuse(request *transport.Request, reason error) {
+	welcome := wire.Welcome{Error: reason.Error(), OverQuota: errors.Is(reason, errLimit), Denied: errors.Is(reason, errDenied)}
+	welcome.Outage = errors.As(reason, new(protocol.OutageError))
+	_, _ = request.Accept(wire.Encode(welcome))
+}
+
+// Stop closes all connections and refuses new ones. It does not block.
+func (s *Server) Stop() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.cancel()
+	for c := range s.conns {
+		c.close(errStopped)
+	}
+}
+
+// Clients returns the number of connected client processes. A client can have several connections
+// for a while: it may dial a member both as a seed and by its address, or replace a connection
+// that the member has not yet seen fail.
+func (s *Server) Clients() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.byClient)
+}
+
+var (
+	errStopped  = errors.New("member is stopping")
+	errReplaced = errors.New("replaced by another connection")
+	errBehind   = errors.New("replica was replaced and is catching up")
+	errLimit    = errors.New("limit exceeded")
+
+	errSlowFrame   = fmt.Errorf("%w: the buffers for incoming frames are full, and this connection is the slowest to complete one", errLimit)
+	errBuffersFull = fmt.Errorf("%w: client buffers are full, and this connection uses the most", errLimit)
+)
+
+// log reports a connection that ended through the peer's fault.
+func (s *Server) log(c *serverConn, message string, cause error) {
+	peersFault := errors.Is(cause, wire.ErrProtocol) || errors.Is(cause, wire.ErrUnsupported) || errors.Is(cause, errLimit)
+	if peersFault && s.logLimit.Allow() {
+		s.logger.Warn(message, "client", c.process.Client, "instance", c.process.Instance, "peer", c.process.Node, "cause", cause)
+	}
+}
+
+// tenantOf returns the tenant as which p shares the member.
+func (s *Server) tenantOf(p statemachine.Process) fair.Tenant {
+	if _, isMember := s.latest.Load().Members[p.Node]; !isMember {
+		p.Node = 0
+	}
+	return fair.TenantOf(p)
+}
+
+// quotaTenant returns the tenant as which c counts against Limits.MaxConnections. Members share that
+// of the other nodes.
+func (c *serverConn) quotaTenant() fair.Tenant {
+	tenant := c.tenant
+	tenant.Member = 0
+	return tenant
+}
+
+// maySeeOtherTenants reports whether an error may tell the peer who has filled a quota. A policy hides
+// the other services.
+func (c *serverConn) maySeeOtherTenants() bool { return c.policy.Load() == nil }
+
+// add registers a connection, or returns why it must be refused.
+func (s *Server) add(c *serverConn) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ctx.Err() != nil {
+		return errStopped
+	}
+	if err := s.updateAccessLocked(c); err != nil {
+		return err
+	}
+	if member := c.tenant.Member; member != 0 && s.byMember[member] < connsPerMember {
+		c.reserved = true
+		s.byMember[member]++
+	} else if err := s.connections.Take(c.quotaTenant(), c.maySeeOtherTenants()); err != nil {
+		return fmt.Errorf("%w: %w", errLimit, err)
+	}
+	s.conns[c] = struct{}{}
+	if c.process.IsClient() {
+		s.byClient[c.owner]++
+	}
+	return nil
+}
+
+func (s *Server) remove(c *serverConn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.conns, c)
+	if c.process.IsClient() {
+		decrement(s.byClient, c.owner)
+	}
+	if s.attached[c.owner] == c {
+		delete(s.attached, c.owner)
+	}
+	if c.reserved {
+		decrement(s.byMember, c.process.Node)
+	} else {
+		s.connections.Return(c.quotaTenant())
+	}
+}
+
+func decrement[K comparable](counts map[K]int, key K) {
+	counts[key]--
+	if counts[key] == 0 {
+		delete(counts, key)
+	}
+}
+
+// setAttached makes c the owner's attached connection. It returns false if c is closed.
+//
+// An owner has one subscription for each group, so an attach on c takes it from any other
+// connection. If that one stayed open, the process could wait there for events that never come.
+// setAttached closes it, which makes the process attach again.
+func (s *Server) setAttached(c *serverConn) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c.ctx.Err() != nil {
+		return false
+	}
+	if other := s.attached[c.owner]; other != nil && other != c {
+		other.close(errReplaced)
+	}
+	s.attached[c.owner] = c
+	return true
+}
+
+// checkBatch returns the log entry for a proposal, or an error if the peer may not propose it.
+// Empty data asks to open a session. The server builds that entry itself, so that the peer cannot
+// choose its own identity or limits. A request that only exceeds the rights of the peer is no error;
+// see policy.Policy.Restrict.
+func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, rights *policy.Policy, r *rates, group statemachine.GroupID, data []byte) ([]byte, error) {
+	if len(data) == 0 {
+		open := protocol.MemberSession(owner, p.Node)
+		open.Process.Instance = p.Instance
+		limits := s.limits.PerGroup(s.cluster.Groups)
+		open.MaxBytes = limits.Bytes
+		if p.IsClient() {
+			open.Process = p
+			open.MaxSessions = limits.Sessions
+		}
+		return protocol.OpenBatch(open), nil
+	}
+	batch, err := statemachine.DecodeBatch(data)
+	switch {
+	case err != nil:
+		return nil, err
+	case batch.Session == 0: // marks a batch that only members build, for commands such as Expire
+		return nil, errors.New("control batch")
+	case batch.RaiseCounter != 0: // would let a client use up half of the tokens
+		return nil, errors.New("raising the counter is not allowed")
+	case batch.Owner != owner: // the state machine checks that this owner has the session
+		return nil, errors.New("batch of another owner")
+	}
+	for _, c := range batch.Commands {
+		switch c := c.(type) {
+		case statemachine.Acquire:
+			// The leader checks for expiry more often the shorter a duration is, so a tiny one
+			// would keep it busy. The bound is that of the shortest election timeout and not of
+			// this member's, because the peer may have learned a shorter one from another member.
+			shortest := protocol.MinTTL(protocol.MinElectionTimeout)
+			if c.TTL < shortest || c.MaxHold != 0 && c.MaxHold < shortest {
+				return nil, fmt.Errorf("TTL %v or max hold %v is out of range", c.TTL, c.MaxHold)
+			}
+			// A recovery forgets all leases and lock-delays, and waits for MaxTTL. If the two could
+			// last longer together, the key could be granted too early.
+			if policy.ExceedsMaxTTL(c.TTL, c.LockDelay, s.cluster.MaxTTL) {
+				return nil, fmt.Errorf("TTL %v with lock-delay %v is out of range", c.TTL, c.LockDelay)
+			}
+			// Groups do not know about each other's keys. If this one granted a key of another
+			// group, that group could grant it as well, and the key would have two holders.
+			for _, claim := range c.Claims {
+				if protocol.GroupOf(claim.Key, s.cluster.Groups) != group {
+					return nil, fmt.Errorf("key does not belong to group %d", group)
+				}
+			}
+		case statemachine.Cancel, statemachine.Release, statemachine.ConfirmUse, statemachine.CloseSession:
+			// Allowed. These affect only the requests of the batch's own session.
+		default:
+			return nil, fmt.Errorf("command %T is not allowed", c)
+		}
+	}
+	restricted := rights.Restrict(batch.Commands)
+	tooLong := s.limitTTLs(batch.Commands)
+	limited := r.limitAcquires(rights, batch.Commands)
+	if restricted || tooLong || limited {
+		return statemachine.AppendBatch(nil, batch)
+	}
+	return data, nil
+}
+
+// limitTTLs replaces each Acquire that exceeds s.MaxTTL with a Deny, and reports whether there was one.
+// Without this:
+//
+//  1. A cluster starts with a MaxTTL of an hour. A rollout lowers the members' setting to a minute.
+//  2. A client takes a lease with a TTL of an hour, which the catalog still allows.
+//  3. All disks are lost. The new processes know only their setting, and grant the key after a minute.
+//
+// The peer knows only the cluster's value, so it is not at fault. To refuse the whole batch would also
+// drop the renewal of its other leases.
+func (s *Server) limitTTLs(commands []statemachine.Command) (changed bool) {
+	denial := statemachine.Denial{Right: statemachine.RightMemberTTL, Limit: int64(s.MaxTTL)}
+	for i, c := range commands {
+		if a, ok := c.(statemachine.Acquire); ok && policy.ExceedsMaxTTL(a.TTL, a.LockDelay, s.MaxTTL) {
+			commands[i] = statemachine.Deny{Seq: a.Seq, Denial: denial}
+			changed = true
+		}
+	}
+	return changed
+}
