@@ -47,7 +47,7 @@ func TestProtocolPackages_ArePure(t *testing.T) {
 	pure := []string{"statemachine", "internal/quota"}
 	for _, dir := range []string{
 		"callerside/batcher", "callerside/deadlock", "callerside/keepalive", "callerside/session", "catalog",
-		"memberside/expiry", "memberside/leadership", "policy",
+		"memberside/admission", "memberside/expiry", "memberside/leadership", "policy",
 		"protocol/fanout.go", "protocol/routing.go", "protocol/silence.go",
 	} {
 		pure = append(pure, "coordinator/internal/"+dir)

@@ -172,7 +172,7 @@ const Version = 1
 // The services that a member offers on its transport.Endpoint. Clients may use only the first.
 const (
 	ServiceRelay    = "relay"    // see package wire
-	ServiceReports  = "reports"  // see package admission
+	ServiceReports  = "reports"  // see package gossip
 	ServiceSeeds    = "seeds"    // see package seeds; also for admins
 	ServiceRaft     = "raft"     // Raft messages, from the dialer to the listener
 	ServiceSnapshot = "snapshot" // the chunks of one snapshot

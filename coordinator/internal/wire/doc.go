@@ -52,7 +52,7 @@
 // with an unknown field or Op with [ErrUnsupported], and keeps the connection. If the request has no
 // ID, no answer is possible, and the member closes the connection instead.
 //
-// The reports of package admission and the handshake of a Raft stream follow the rule for
+// The reports of package gossip and the handshake of a Raft stream follow the rule for
 // Responses. Batches and the catalog are stored, and older members would drop a new field when they
 // store them. Additions to those must wait for statemachine.Version to rise instead.
 package wire

@@ -1,17 +1,6 @@
-// Package admission keeps a node in contact with the other members, and decides which
-// of them it may exchange Raft messages with.
-//
-// # Reports
-//
-// A node has a stream to every member. It exchanges a catalog.Report with the peer
-// when either side changes, on demand, and periodically. The side with the newer
-// catalog passes it on, and catalog.Catalog.Trusts decides whether it is used.
-// Any node with a member's certificate can take part.
-//
-// A spare has streams to the members, but they only check that they can dial it. A node finds its cluster, and leaves
-// one that is lost, by asking its seeds; see seeds.go.
-//
-// # Admission
+// Package admission decides which processes a node may exchange Raft messages with, and whose catalog
+// and rejections it believes. It performs no I/O and reads no clock. Package gossip collects the facts,
+// and carries out the decisions.
 //
 // Raft is safe only if nodes remember their votes and logs. A member that restarts
 // with an empty store, or with an old copy, could help a minority elect a
@@ -23,7 +12,7 @@
 // incarnation, which is the store's count of its starts, and a random boot ID. Each node
 // records the latest start of every peer. A start that does not descend from the recorded one
 // reveals an old copy of the store. A start that does may be a restart, or a copy of a member
-// that still runs, so it is refused while the node has a stream to the recorded one; see start.go.
+// that still runs, so it is refused while the node has a stream to the recorded one; see [View.CheckStart].
 //
 // # Invariants
 //

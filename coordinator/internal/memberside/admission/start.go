@@ -1,146 +1,157 @@
 package admission
 
 import (
+	"fmt"
+	"maps"
 	"slices"
 
+	"github.com/google/uuid"
+
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/seeds"
-	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/transport"
 )
 
 // This file decides whether a start that is not on record is a restart or a copy.
 
-// candidate is a process that asks to be admitted.
-type candidate struct {
-	node catalog.NodeID
-	introduction
-	// advertised is the address in the process's report. It is empty in the handshake of a Raft stream.
-	advertised string
-	// peers holds the starts that the process has on record. It is nil if they were not sent.
-	peers []recordedStart
+// An Introduction describes a process. It is the data of each side in the handshake of a Raft or
+// snapshot stream. The keys are part of the wire format.
+type Introduction struct {
+	Store       catalog.StoreID `cbor:"1,keyasint,omitzero"`
+	Incarnation uint64          `cbor:"2,keyasint,omitzero"`
+	BootID      [16]byte        `cbor:"3,keyasint,omitzero"`
+	Earlier     []uuid.UUID     `cbor:"4,keyasint,omitzero"` // see datadir.Identity.Earlier
+	// Clock is also in each message, but a node can win an election before its first exchange.
+	// It then knows the clocks of its voters only from here.
+	Clock clock.TokenReading `cbor:"5,keyasint,omitzero"`
 }
 
-// checkStart durably records a start of an admitted store, or rejects it. It ignores a
-// store that the catalog does not admit, because such a node may still exchange reports.
+// Start returns the start of the process.
+func (in Introduction) Start() datadir.Start {
+	return datadir.Start{Incarnation: in.Incarnation, BootID: in.BootID}
+}
+
+// includes reports whether s is the start of the process, or one of the earlier starts that it lists.
+func (in Introduction) includes(s datadir.Start) bool {
+	if s.Incarnation >= in.Incarnation {
+		return s == in.Start()
+	}
+	age := in.Incarnation - s.Incarnation
+	return age <= uint64(len(in.Earlier)) && in.Earlier[age-1] == s.BootID
+}
+
+// follows reports whether the process can have everything that its store stored during s. It
+// assumes so if s is too old to be listed, or is the zero value.
+func (in Introduction) follows(s datadir.Start) bool {
+	unlisted := s.Incarnation < in.Incarnation && in.Incarnation-s.Incarnation > uint64(len(in.Earlier))
+	return s.Incarnation == 0 || unlisted || in.includes(s)
+}
+
+// A Record is an entry of datadir.State.Peers.
+type Record struct {
+	Store catalog.StoreID `cbor:"1,keyasint,omitzero"`
+	Start datadir.Start   `cbor:"2,keyasint,omitzero"`
+}
+
+// A Candidate is a process that asks to be admitted.
+type Candidate struct {
+	Node catalog.NodeID
+	Introduction
+	// Expected is set if the seeds lead to the address that the process advertises, or the catalog has it for Node.
+	Expected bool
+	// Records holds the starts that the process has on record. It is nil if they were not sent.
+	Records []Record
+}
+
+// contradicts reports whether c has on record a start of in's store that in does not follow.
+func (c Candidate) contradicts(in Introduction) bool {
+	conflicts := func(r Record) bool { return r.Store == in.Store && !in.follows(r.Start) }
+	return slices.ContainsFunc(c.Records, conflicts)
+}
+
+// A View is what a node knows when it decides.
+type View struct {
+	State datadir.State
+	Self  Introduction
+	// Reports holds the report of this node, and those of the peers that respond as nodes of its cluster.
+	Reports catalog.Reports
+	Peers   map[catalog.NodeID]Peer
+}
+
+// A Peer is what the exchanges with another node have shown.
+type Peer struct {
+	// Address is where the peer last responded.
+	Address string
+	// Admitted is the last admitted process of the peer that has accepted a request of this node, if any has.
+	Admitted Introduction
+	// Duplicate is a start that this node has refused, if the peer has responded to a request made since.
+	Duplicate datadir.Start
+}
+
+// A Decision is the result of [View.CheckStart].
+type Decision struct {
+	// Rejected is nil if the start is to be recorded.
+	Rejected *transport.RejectedError
+	// Probe asks for an exchange with the recorded process. If that responds, the start becomes its Peer.Duplicate.
+	Probe bool
+}
+
+// IsNewStart reports whether c runs from an admitted store, and its start is not on record. Only such a start
+// needs [View.CheckStart]. A store that the catalog does not admit may still exchange reports.
+func IsNewStart(s datadir.State, c Candidate) bool {
+	return s.Peers[c.Store] != c.Start() && s.Catalog.Admits(c.Node, c.Store)
+}
+
+// CheckStart decides whether the new start of c may replace the one that is on record for its store.
 //
-// The record must be durable before the peer is accepted. Suppose that this node accepts start 8
-// of a peer, counts its acknowledgments, and crashes without the record. The peer is then
-// restored from a copy that was made before start 8. This node would accept it, although it has
-// forgotten those acknowledgments.
-func (g *Gate) checkStart(c candidate) *transport.RejectedError {
-	for g.ctx.Err() == nil {
-		s := g.cfg.Identity.State()
-		recorded := s.Peers[c.Store]
-		if recorded == c.start() || !s.Catalog.Admits(c.node, c.Store) {
-			return nil
-		}
-		rejected := g.checkNewStart(c, recorded)
-		if rejected != nil && g.cfg.Identity.State().Peers[c.Store] == recorded {
-			return rejected
-		}
-		// If another stream has changed the record meanwhile, the next iteration decides again.
-		err := g.cfg.Identity.Update(func(s *datadir.State) bool {
-			if rejected != nil || s.Peers[c.Store] != recorded {
-				return false
-			}
-			s.SetPeer(c.Store, c.start())
-			return true
-		})
-		if err != nil {
-			g.cfg.Logger.Error("cannot persist peer record", "peer", c.node, "err", err)
-			return reject(protocol.CodeStorage, "cannot persist peer record: %w", err)
-		}
+// A copy of a running member's store starts with the next incarnation, just as the member would
+// after a restart. Suppose that this node recorded it. The member would then have an old start, and
+// would give up its store. So c is rejected while this node has a stream to the recorded start.
+//
+// But a power loss leaves the stream open for some seconds, so c may be that restart. It is therefore
+// told to try again, and this node starts an exchange. Only an answer to that proves that two
+// processes run.
+func (v View) CheckStart(c Candidate) Decision {
+	recorded := v.State.Peers[c.Store]
+	if recorded == (datadir.Start{}) {
+		return Decision{}
 	}
-	if failure := g.failure.Load(); failure != nil {
-		rejected := *failure // the caller may modify it
-		return &rejected
+	p := v.Peers[c.Node]
+	if v.Reports[c.Node].Store != c.Store || p.Admitted.Start() != recorded {
+		return Decision{Rejected: v.checkHistory(c, recorded)}
 	}
-	return reject(protocol.CodeFailed, "node %d has stopped", g.node)
+	if p.Duplicate != c.Start() {
+		rejected := Reject(protocol.CodeUnconfirmed, "node %d has started again, but the stream to its previous process is still open", c.Node)
+		return Decision{Rejected: rejected, Probe: true}
+	}
+	return Decision{Rejected: RejectDuplicate(c.Node, p.Address)}
 }
 
-// checkNewStart decides whether c may replace the start that is on record for its store.
-func (g *Gate) checkNewStart(c candidate, recorded datadir.Start) *transport.RejectedError {
-	if recorded == (datadir.Start{}) {
-		return nil
-	}
-	if rejected := g.checkSecondStart(c, recorded); rejected != nil {
-		return rejected
-	}
+// checkHistory rejects c unless it descends from the recorded start, and has not run together with copies.
+func (v View) checkHistory(c Candidate, recorded datadir.Start) *transport.RejectedError {
 	if !c.follows(recorded) {
-		return reject(protocol.CodeStaleDataDir, "node %d runs from an old copy of its data directory: it has incarnation %d, and another process has run as incarnation %d",
-			c.node, c.Incarnation, recorded.Incarnation)
+		return Reject(protocol.CodeStaleDataDir, "node %d runs from an old copy of its data directory: it has incarnation %d, and another process has run as incarnation %d",
+			c.Node, c.Incarnation, recorded.Incarnation)
 	}
-	if c.peers == nil {
-		return reject(protocol.CodeUnconfirmed, "node %d has restarted, and has not sent a report yet", c.node)
+	if c.Records == nil {
+		return Reject(protocol.CodeUnconfirmed, "node %d has restarted, and has not sent a report yet", c.Node)
 	}
-	if !g.isExpectedAt(c.node, c.advertised) {
-		return g.checkRecords(c)
+	if !c.Expected {
+		return v.checkRecords(c)
 	}
-	if !g.hasQuorumWithout(c.node) {
+	if !v.hasQuorumWithout(c.Node) {
 		return nil // if the records differ, this node may be the copy, and must believe c
 	}
 	// Suppose that copies of all stores run in a test environment, and that one of them is later
 	// used to restore its member. It looks like a restart. But it has the starts of the other copies on
 	// record, and so takes every running member for an old copy. If they admitted it, they would believe
-	// it, and all give up their stores. The store of c must go instead; see isFirstContact.
-	if c.contradicts(g.introduction()) {
-		return reject(protocol.CodeDiverged, "the data directory of node %d has run together with a copy of node %d", c.node, g.node)
+	// it, and all give up their stores. The store of c must go instead; see gossip.Gate.isFirstContact.
+	if c.contradicts(v.Self) {
+		return Reject(protocol.CodeDiverged, "the data directory of node %d has run together with a copy of node %d", c.Node, v.State.Node)
 	}
-	return g.checkRecords(c)
-}
-
-// checkSecondStart rejects c while this node has a stream to the recorded start of its store.
-//
-// A copy of a running member's store starts with the next incarnation, just as the member would
-// after a restart. Suppose that this node recorded it. The member would then have an old start, and
-// would give up its store.
-//
-// But a power loss leaves the stream open for some seconds, so c may be that restart. It is therefore
-// told to try again, and this node starts an exchange. Only an answer to that proves that two
-// processes run.
-func (g *Gate) checkSecondStart(c candidate, recorded datadir.Start) *transport.RejectedError {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	p := g.peers[c.node]
-	if !p.inCluster() || p.report.Store != c.Store || p.admitted.start() != recorded {
-		return nil
-	}
-	if p.refused != c.start() {
-		p.refused = c.start()
-		p.refusedAt = p.started
-		wait.Notify(p.wakeup)
-	}
-	if p.finished <= p.refusedAt {
-		return reject(protocol.CodeUnconfirmed, "node %d has started again, but the stream to its previous process is still open", c.node)
-	}
-	if g.logLimit.Allow() {
-		g.cfg.Logger.Warn("refused a second process with a member's data directory", "peer", c.node, "running_at", p.address)
-	}
-	return duplicateError(c.node, p.address)
-}
-
-// hasQuorumWithout reports whether a process of node has accepted this one, which now has a quorum
-// that does not include node.
-func (g *Gate) hasQuorumWithout(node catalog.NodeID) bool {
-	g.mu.RLock()
-	defer g.mu.RUnlock()
-	p := g.peers[node]
-	others := g.reportsLocked()
-	delete(others, node)
-	return p != nil && p.hasAccepted() && g.cfg.Identity.State().Catalog.HasQuorum(others)
-}
-
-// contradicts reports whether c has on record a start of in's store that in does not follow.
-func (c candidate) contradicts(in introduction) bool {
-	conflicts := func(r recordedStart) bool { return r.Store == in.Store && !in.follows(r.Start) }
-	return slices.ContainsFunc(c.peers, conflicts)
-}
-
-func duplicateError(node catalog.NodeID, address string) *transport.RejectedError {
-	return reject(protocol.CodeDuplicateNode, "node %d is already running at %s, with a copy of the same data directory", node, address)
+	return v.checkRecords(c)
 }
 
 // checkRecords rejects a process that has run together with copies of other members.
@@ -150,46 +161,37 @@ func duplicateError(node catalog.NodeID, address string) *transport.RejectedErro
 // its original restarts. Only its records tell it from that restart: they have a start that a running
 // member has never made. A member that has really moved can have such a record too, of a restart that
 // this node has yet to see, so the rejection is not permanent.
-func (g *Gate) checkRecords(c candidate) *transport.RejectedError {
-	running := map[catalog.NodeID]introduction{g.node: g.introduction()}
-	g.mu.RLock()
-	defer g.mu.RUnlock()
-	for node, p := range g.peers {
-		if p.inCluster() && p.report.Store == p.admitted.Store {
-			running[node] = p.admitted
+func (v View) checkRecords(c Candidate) *transport.RejectedError {
+	running := map[catalog.NodeID]Introduction{v.State.Node: v.Self}
+	for node, p := range v.Peers {
+		if report, responds := v.Reports[node]; responds && report.Store == p.Admitted.Store {
+			running[node] = p.Admitted
 		}
 	}
-	for node, in := range running {
-		if c.contradicts(in) {
-			return reject(protocol.CodeUnconfirmed, "node %d has run together with another process of node %d", c.node, node)
+	for _, node := range slices.Sorted(maps.Keys(running)) {
+		if c.contradicts(running[node]) {
+			return Reject(protocol.CodeUnconfirmed, "node %d has run together with another process of node %d", c.Node, node)
 		}
 	}
 	return nil
 }
 
-// checkPreviousAddress stops this node if its store still runs at the address from which the node has
-// moved. Copies whose seeds lead only to each other may never contact a member that could tell them
-// so, and the copy of a sole member has no peer at all.
-func (g *Gate) checkPreviousAddress(address string) {
-	other, err := seeds.Client{Endpoint: g.cfg.Endpoint}.Ask(g.ctx, address, seeds.Question{})
-	running := err == nil && !other.Report.Failed
-	if running && other.Report.Store == g.cfg.Identity.State().Store && other.BootID != g.cfg.Identity.BootID {
-		rejected := duplicateError(g.node, address)
-		rejected.ByPeer = true
-		_ = about(uint64(g.node), address, rejected)
-		g.Stop()
-		g.cfg.OnRejected(rejected)
-	}
+// hasQuorumWithout reports whether a process of node has accepted this one, which now has a quorum
+// that does not include node.
+func (v View) hasQuorumWithout(node catalog.NodeID) bool {
+	others := maps.Clone(v.Reports)
+	delete(others, node)
+	hasAccepted := v.Peers[node].Admitted.Incarnation != 0
+	return hasAccepted && v.State.Catalog.HasQuorum(others)
 }
 
-// isVerdict reports whether this node must stop because p, an admitted process, has rejected it.
-//
-// Suppose that p could not reach this node for a while, and admitted a copy in its place. If this
-// node still has a quorum, those members refuse the copy, which then stops. This node must not stop
-// too. Once the copy is gone, p answers with CodeStaleDataDir, because the copy may have voted.
-func (g *Gate) isVerdict(p *peer, code transport.Code) bool {
-	if code != protocol.CodeDuplicateNode {
-		return code == protocol.CodeStaleDataDir
-	}
-	return !g.hasQuorumWithout(p.node)
+// Reject returns a rejection whose reason is formatted as by fmt.Errorf.
+func Reject(code transport.Code, format string, args ...any) *transport.RejectedError {
+	err := fmt.Errorf(format, args...)
+	return &transport.RejectedError{Code: code, Reason: err.Error(), Err: err}
+}
+
+// RejectDuplicate returns the rejection of a second process of node. The first runs at address.
+func RejectDuplicate(node catalog.NodeID, address string) *transport.RejectedError {
+	return Reject(protocol.CodeDuplicateNode, "node %d is already running at %s, with a copy of the same data directory", node, address)
 }

@@ -1,91 +1,64 @@
 package admission
 
 import (
-	"time"
+	"maps"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/transport"
 )
 
-// quorumLossRetries is how long a node must be without a quorum, in multiples of Config.RetryInterval,
-// before it believes a process that it has not admitted. Members that start together, or reconnect,
-// find each other sooner.
-const quorumLossRetries = 20
+// This file decides what a node believes of a process whose start it has checked.
 
-// isAdmitted reports whether m comes from the recorded start of a store that the catalog admits.
-func (g *Gate) isAdmitted(node catalog.NodeID, m message) bool {
-	s := g.cfg.Identity.State()
-	return s.Catalog.Admits(node, m.Report.Store) && s.Peers[m.Report.Store] == m.Start
+// IsAdmitted reports whether c is the recorded start of a store that the catalog admits.
+func IsAdmitted(s datadir.State, c Candidate) bool {
+	return s.Catalog.Admits(c.Node, c.Store) && s.Peers[c.Store] == c.Start()
 }
 
-// offerCatalog passes on the catalog of m, if it has one and catalog.Catalog.Trusts allows it. The
-// caller has checked the sender's start.
-func (g *Gate) offerCatalog(node catalog.NodeID, m message) {
-	if m.Catalog == nil {
-		return
-	}
-	s := g.cfg.Identity.State()
+// TrustsCatalog reports whether a node may use the catalog that sender offers. quorumLost is as for
+// catalog.Catalog.Trusts.
+func TrustsCatalog(s datadir.State, sender Candidate, offered *catalog.Catalog, quorumLost bool) bool {
 	// An empty node finds its cluster through its seeds, unless a bootstrap has just chosen it. A wrong catalog
 	// would keep it out of that cluster.
-	if s.Catalog == nil && !m.Catalog.Admits(s.Node, s.Store) {
-		return
+	if s.Catalog == nil && !offered.Admits(s.Node, s.Store) {
+		return false
 	}
 	// The catalog must list its sender's store. A node that has discarded a copy keeps the copy's
 	// catalog, which may come from another history, until it learns that its new store is admitted.
-	admitted := g.isAdmitted(node, m) && m.Catalog.Admits(node, m.Report.Store)
-	if s.Catalog.Trusts(m.Catalog, admitted, g.quorumLost()) {
-		g.cfg.OnCatalog(m.Catalog)
-	}
+	admitted := IsAdmitted(s, sender) && offered.Admits(sender.Node, sender.Store)
+	return s.Catalog.Trusts(offered, admitted, quorumLost)
 }
 
-// isExpectedAt reports whether the seeds lead to address, or the catalog has it for node. Any other
-// address was advertised by a process that dialed in.
-func (g *Gate) isExpectedAt(node catalog.NodeID, address string) bool {
-	member, _ := g.cfg.Identity.State().Catalog.Member(node)
-	return address == member.Address || g.cfg.Seeds.leadTo(address)
+// MustStop reports whether this node must stop because an admitted process of the peer p has rejected it with code.
+//
+// Suppose that p could not reach this node for a while, and admitted a copy in its place. If this
+// node still has a quorum, those members refuse the copy, which then stops. This node must not stop
+// too. Once the copy is gone, p answers with CodeStaleDataDir, because the copy may have voted.
+func (v View) MustStop(p catalog.NodeID, code transport.Code) bool {
+	if code != protocol.CodeDuplicateNode {
+		return code == protocol.CodeStaleDataDir
+	}
+	return !v.hasQuorumWithout(p)
 }
 
-// isFirstContact reports whether address is where p is expected, and no admitted process of p has
-// accepted this one. What p says about the time before this start is then all that this node knows
-// of it. A member that has worked together with p cannot be stopped in this way.
-func (g *Gate) isFirstContact(p *peer, address string) bool {
-	return g.isExpectedAt(p.node, address) && !p.hasAccepted() // only the caller's goroutine writes p.admitted
+// CheckCluster rejects a peer that cannot be in the same cluster as this node.
+func (v View) CheckCluster(theirs catalog.Report) *transport.RejectedError {
+	ours := v.Reports[v.State.Node]
+	if ours.Cluster != 0 && theirs.Cluster != 0 && ours.Cluster != theirs.Cluster {
+		return Reject(transport.CodeCluster, "cluster ID is %v (generation %d) here and %v (generation %d) there", ours.Cluster, ours.Generation, theirs.Cluster, theirs.Generation)
+	}
+	return nil
 }
 
-// quorumLost reports whether this node has tried to reach every member, and has had no quorum for
-// quorumLossRetries. A node that has just started has no quorum either, and a forged catalog could
-// arrive before the first response of a peer.
-func (g *Gate) quorumLost() bool {
-	c := g.cfg.Identity.State().Catalog
-	if c == nil || g.withoutQuorum() < quorumLossRetries*g.cfg.RetryInterval {
-		return false
+// CheckStore rejects a member that reports a store that the catalog does not admit. It accepts one
+// whose catalog is newer than this node's, because that catalog may admit the store.
+func (v View) CheckStore(node catalog.NodeID, theirs catalog.Report) *transport.RejectedError {
+	c := v.State.Catalog
+	if _, listed := c.Member(node); !listed || theirs.Version > c.Version || c.Admits(node, theirs.Store) {
+		return nil
 	}
-	g.mu.RLock()
-	defer g.mu.RUnlock()
-	for _, m := range c.Members {
-		if p := g.peers[m.ID]; m.ID != g.node && (p == nil || p.state == peerUntried) {
-			return false
-		}
-	}
-	return true
-}
-
-// withoutQuorum returns the time since this node last had a quorum, or else started.
-func (g *Gate) withoutQuorum() time.Duration {
-	g.mu.RLock()
-	defer g.mu.RUnlock()
-	if g.cfg.Identity.State().Catalog.HasQuorum(g.reportsLocked()) {
-		return 0
-	}
-	return time.Since(g.hadQuorum)
-}
-
-// trustedReport returns the part of m's report that this node may plan with. A process that is not
-// admitted may offer its store, but could otherwise claim to lead a group, and that Raft has
-// removed the other replicas.
-func (g *Gate) trustedReport(node catalog.NodeID, m message) catalog.Report {
-	report := m.Report
-	if !g.isAdmitted(node, m) {
-		report.Replicas = nil
-	}
-	return report
+	reports := maps.Clone(v.Reports)
+	reports[node] = theirs
+	return Reject(protocol.CodeDirectory, "%s does not have its store: %s", c.Label(node), c.RepairAdvice(node, reports))
 }

@@ -7,8 +7,8 @@ import (
 	"sync"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/memberside/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/gossip"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -22,7 +22,7 @@ import (
 // A store that has never been admitted also accepts an earlier version that admits it. Its own
 // catalog may come from a discarded copy, which has committed versions together with other copies.
 //
-// A node without a catalog accepts any that admission.Gate passes on.
+// A node without a catalog accepts any that gossip.Gate passes on.
 func accepts(s datadir.State, c *catalog.Catalog) bool {
 	if s.Catalog == nil {
 		return true
@@ -74,7 +74,7 @@ type catalogStore struct {
 	log     *slog.Logger
 	id      *datadir.Identity
 	inbox   *catalogInbox
-	gate    *admission.Gate
+	gate    *gossip.Gate
 	raft    *raftHandle
 	changed *wait.Signal
 	publish func()      // see publisher.publish

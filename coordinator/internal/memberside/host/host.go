@@ -34,7 +34,7 @@
 // every change in the state of this node or a peer.
 //
 // An incarnation starts in three stages. Host.newIncarnation creates its parts. start begins to
-// exchange reports with the peers through an admission.Gate. Once the node has stored the
+// exchange reports with the peers through an gossip.Gate. Once the node has stored the
 // catalog of a running cluster, startRaft starts the replicas.
 //
 // # Storage failures
@@ -66,8 +66,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/memberside/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/gossip"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/relay"
@@ -126,8 +126,8 @@ type Host struct {
 	log      *slog.Logger
 	shortage *raftdir.ShortageWaiter
 	policies *policyFile
-	address  *admission.Address
-	seeds    *admission.Seeds
+	address  *gossip.Address
+	seeds    *gossip.Seeds
 	stopping atomic.Bool // set by BeginHandover
 	onFatal  func(error) // set by Start
 
@@ -153,8 +153,8 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	h := &Host{cfg: &cfg, storage: pebbleutil.NewLatch(), log: cfg.Logger.With("node", cfg.Node)}
 	h.policies = newPolicyFile(cfg.PolicyFile, protocol.MinTTL(cfg.ElectionTimeout), h.log)
 	h.shortage = raftdir.NewShortageWaiter(h.log)
-	h.address = admission.NewAddress(cfg.Advertise, cfg.Listen)
-	h.seeds = admission.NewSeeds(cfg.Seeds)
+	h.address = gossip.NewAddress(cfg.Advertise, cfg.Listen)
+	h.seeds = gossip.NewSeeds(cfg.Seeds)
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 
 	// These checks come first so that a failure leaves the directory untouched.

@@ -13,8 +13,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/memberside/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/gossip"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/leadership"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftnode"
@@ -39,7 +39,7 @@ type incarnation struct {
 	shortage *raftdir.ShortageWaiter
 
 	loops     *loops
-	gate      *admission.Gate
+	gate      *gossip.Gate
 	catalogs  *catalogStore
 	reporter  *reporter
 	publisher *publisher
@@ -92,7 +92,7 @@ func (in *incarnation) createParts() {
 	}
 	clocks := clock.NewPeerClocks(cfg.Env.TokenClock)
 	raiser := &counterRaiser{log: in.log, id: in.id, raft: in.raft, clocks: clocks}
-	in.gate = admission.New(admission.Config{
+	in.gate = gossip.New(gossip.Config{
 		Clocks:           clocks,
 		Identity:         in.id,
 		Seeds:            in.host.seeds,
@@ -260,7 +260,7 @@ func (in *incarnation) updateReplicas(c *catalog.Catalog) error {
 
 // recordStarted stores in datadir.State.Started that the local replicas in c have a log, so
 // that a later start can detect the loss of one. The caller has just started those replicas.
-// reporter.report omits a replica until this record covers it, and admission.Gate drops all
+// reporter.report omits a replica until this record covers it, and gossip.Gate drops all
 // Raft frames until the first record.
 func (in *incarnation) recordStarted(c *catalog.Catalog) error {
 	defer in.loops.changed.Broadcast()

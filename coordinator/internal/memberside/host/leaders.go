@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/memberside/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/gossip"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/leadership"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -22,7 +22,7 @@ import (
 type leaderMover struct {
 	log   *slog.Logger
 	id    *datadir.Identity
-	gate  *admission.Gate
+	gate  *gossip.Gate
 	raft  *raftHandle
 	loops *loops
 

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/memberside/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/gossip"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
@@ -24,7 +24,7 @@ type administrator struct {
 	cfg      *Config
 	log      *slog.Logger
 	id       *datadir.Identity
-	gate     *admission.Gate
+	gate     *gossip.Gate
 	raft     *raftHandle
 	raiser   *counterRaiser
 	catalogs *catalogStore
@@ -218,7 +218,7 @@ func (a *administrator) planningReports(c *catalog.Catalog, reports catalog.Repo
 // refresh asks the peers in reports for new reports. Other peers are known to be down, and
 // waiting for them would slow down every step of their replacement. It waits for at most half of
 // protocol.ResponseTimeout, so that Admin can still respond before the requesting process gives up.
-func refresh(ctx context.Context, gate *admission.Gate, election time.Duration, reports catalog.Reports) catalog.Reports {
+func refresh(ctx context.Context, gate *gossip.Gate, election time.Duration, reports catalog.Reports) catalog.Reports {
 	timeout := protocol.ResponseTimeout(election) / 2
 	return gate.Refresh(ctx, timeout, func(node catalog.NodeID) bool {
 		_, ok := reports[node]

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/memberside/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/gossip"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -21,7 +21,7 @@ type reconciler struct {
 	cfg      *Config
 	log      *slog.Logger
 	id       *datadir.Identity
-	gate     *admission.Gate
+	gate     *gossip.Gate
 	node     *raftnode.Node
 	reporter *reporter
 	changed  *wait.Signal

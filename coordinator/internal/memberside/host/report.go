@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/memberside/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/gossip"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -24,7 +24,7 @@ type reporter struct {
 	id       *datadir.Identity
 	raft     *raftHandle
 	changed  *wait.Signal
-	address  *admission.Address
+	address  *gossip.Address
 	stopping *atomic.Bool
 	policies *policyFile
 	closing  atomic.Bool
@@ -108,7 +108,7 @@ func (rp *reporter) report() catalog.Report {
 type publisher struct {
 	cfg      *Config
 	id       *datadir.Identity
-	gate     *admission.Gate
+	gate     *gossip.Gate
 	reporter *reporter
 	server   *atomic.Pointer[relay.Server] // nil until the replicas start
 	changed  *wait.Signal                  // broadcast when cluster changes

@@ -98,7 +98,7 @@ func (f regionFailure) run(t *testing.T, seed uint64) (times []time.Duration, sp
 			continue
 		}
 		p.stop()
-		// Like package admission, see the stream close, and then a refused dial.
+		// Like package gossip, see the stream close, and then a refused dial.
 		closed := start.Add(f.roundTrip / 2)
 		time.AfterFunc(time.Until(closed)+f.roundTrip, func() {
 			refused[p.id].Store(true)

@@ -16,7 +16,7 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// Network carries the frames of Raft between admitted members. admission.Gate implements it.
+// Network carries the frames of Raft between admitted members. gossip.Gate implements it.
 type Network interface {
 	// DialRaft opens a stream to protocol.ServiceRaft or protocol.ServiceSnapshot of a member.
 	DialRaft(ctx context.Context, address, service string) (*transport.Stream, error)

@@ -61,7 +61,7 @@ func Replacing(c *catalog.Catalog) *catalog.Catalog {
 
 var directory = catalog.StoreID(strings.Repeat("f", 32))
 
-// report has the keys of a request of package admission.
+// report has the keys of a request of package gossip.
 type report struct {
 	Start   datadir.Start    `cbor:"1,keyasint"`
 	Report  catalog.Report   `cbor:"2,keyasint"`

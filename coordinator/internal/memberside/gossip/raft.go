@@ -1,4 +1,4 @@
-package admission
+package gossip
 
 import (
 	"context"
@@ -6,52 +6,19 @@ import (
 	"fmt"
 
 	"github.com/fxamacker/cbor/v2"
-	"github.com/google/uuid"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// introduction is the data of each side in the handshake of a Raft or snapshot stream.
-// It describes a process. The keys are part of the wire format.
-type introduction struct {
-	Store       catalog.StoreID `cbor:"1,keyasint,omitzero"`
-	Incarnation uint64          `cbor:"2,keyasint,omitzero"`
-	BootID      [16]byte        `cbor:"3,keyasint,omitzero"`
-	Earlier     []uuid.UUID     `cbor:"4,keyasint,omitzero"` // see datadir.Identity.Earlier
-	// Clock is also in each message, but a node can win an election before its first exchange.
-	// It then knows the clocks of its voters only from here.
-	Clock clock.TokenReading `cbor:"5,keyasint,omitzero"`
-}
-
-func (in introduction) start() datadir.Start {
-	return datadir.Start{Incarnation: in.Incarnation, BootID: in.BootID}
-}
-
-// includes reports whether s is the start of the process, or one of the earlier starts that it lists.
-func (in introduction) includes(s datadir.Start) bool {
-	if s.Incarnation >= in.Incarnation {
-		return s == in.start()
-	}
-	age := in.Incarnation - s.Incarnation
-	return age <= uint64(len(in.Earlier)) && in.Earlier[age-1] == s.BootID
-}
-
-// follows reports whether the process can have everything that its store stored during s. It
-// assumes so if s is too old to be listed, or is the zero value.
-func (in introduction) follows(s datadir.Start) bool {
-	unlisted := s.Incarnation < in.Incarnation && in.Incarnation-s.Incarnation > uint64(len(in.Earlier))
-	return s.Incarnation == 0 || unlisted || in.includes(s)
-}
-
 // introduction describes this process.
-func (g *Gate) introduction() introduction {
+func (g *Gate) introduction() admission.Introduction {
 	id := g.cfg.Identity
-	return introduction{Store: id.State().Store, Incarnation: id.Incarnation, BootID: id.BootID, Earlier: id.Earlier}
+	return admission.Introduction{Store: id.State().Store, Incarnation: id.Incarnation, BootID: id.BootID, Earlier: id.Earlier}
 }
 
 func (g *Gate) introduce() []byte {
@@ -64,16 +31,16 @@ func (g *Gate) introduce() []byte {
 // admit decides whether to exchange Raft frames with a peer that has sent data in its handshake. If
 // so, the peer's start is durably recorded. Store IDs are random, so admit also rejects the
 // members of other clusters.
-func (g *Gate) admit(peer transport.Identity, data []byte) (introduction, *transport.RejectedError) {
-	var in introduction
+func (g *Gate) admit(peer transport.Identity, data []byte) (admission.Introduction, *transport.RejectedError) {
+	var in admission.Introduction
 	if err := wire.Decode(data, &in); err != nil || in.Incarnation == 0 || !datadir.ValidStoreID(in.Store) {
-		return in, reject(transport.CodeHandshake, "malformed introduction from %s", peer)
+		return in, admission.Reject(transport.CodeHandshake, "malformed introduction from %s", peer)
 	}
 	node := catalog.NodeID(peer.Node)
 	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, in.Store) {
-		return in, reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", in.Store, node)
+		return in, admission.Reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", in.Store, node)
 	}
-	if rejected := g.checkStart(candidate{node: node, introduction: in}); rejected != nil {
+	if rejected := g.checkStart(admission.Candidate{Node: node, Introduction: in}); rejected != nil {
 		return in, rejected
 	}
 	g.cfg.Clocks.Observe(node, in.BootID, in.Clock)
@@ -97,7 +64,7 @@ func (g *Gate) DialRaft(ctx context.Context, address, service string) (_ *transp
 	reached := catalog.NodeID(stream.Peer().Node)
 	_, rejected := g.admit(stream.Peer(), reply)
 	if expected, _ := g.Resolve(reached); rejected == nil && expected != address {
-		rejected = reject(protocol.CodeAddress, "address %s now leads to node %d", address, reached)
+		rejected = admission.Reject(protocol.CodeAddress, "address %s now leads to node %d", address, reached)
 	}
 	if rejected != nil {
 		stream.Close()
@@ -150,14 +117,14 @@ var (
 )
 
 // deliver passes a frame to Raft, unless the sender or this node may no longer take part.
-func (g *Gate) deliver(from introduction, stream *transport.Stream, service string, frame []byte) error {
+func (g *Gate) deliver(from admission.Introduction, stream *transport.Stream, service string, frame []byte) error {
 	g.receiving.RLock()
 	defer g.receiving.RUnlock()
 	s := g.cfg.Identity.State()
 	switch {
 	case g.ctx.Err() != nil:
 		return errStopped
-	case s.Peers[from.Store] != from.start():
+	case s.Peers[from.Store] != from.Start():
 		return errOldStart
 	case g.raft == nil || s.Started == 0:
 		// Started is 0 until package host has recorded that the replicas have a log. Suppose that

@@ -1,4 +1,4 @@
-package admission
+package gossip
 
 import (
 	"context"
@@ -117,9 +117,4 @@ func (g *Gate) Fail(cause error) {
 func (g *Gate) Close() {
 	g.Stop()
 	g.wg.Wait()
-}
-
-func reject(code transport.Code, format string, args ...any) *transport.RejectedError {
-	err := fmt.Errorf(format, args...)
-	return &transport.RejectedError{Code: code, Reason: err.Error(), Err: err}
 }

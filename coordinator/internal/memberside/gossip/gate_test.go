@@ -1,4 +1,4 @@
-package admission
+package gossip
 
 import (
 	"cmp"
@@ -20,6 +20,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
@@ -224,7 +225,7 @@ func TestGate_Admit(t *testing.T) {
 		one = cl.start(1) // the record of node 2 must be durable
 		type dialer struct {
 			node catalog.NodeID
-			introduction
+			admission.Introduction
 		}
 		for _, tc := range []struct {
 			name   string
@@ -251,7 +252,7 @@ func TestGate_Admit(t *testing.T) {
 		} {
 			d := dialer{2, two.introduction()}
 			tc.change(&d)
-			data, err := cbor.Marshal(d.introduction)
+			data, err := cbor.Marshal(d.Introduction)
 			require.NoError(t, err)
 			for _, service := range []string{protocol.ServiceRaft, protocol.ServiceSnapshot} {
 				_, _, err = cl.endpoint(d.node, "dialer:1").Dial(t.Context(), address(1), service, data)
@@ -290,7 +291,7 @@ func TestDialRaft_AdmitsListener(t *testing.T) {
 func TestGate_RemovedMemberWithZeroBootID(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		two := cl.start(2)
-		data, err := cbor.Marshal(introduction{Store: cl.catalog.Members[0].Store, Incarnation: 1})
+		data, err := cbor.Marshal(admission.Introduction{Store: cl.catalog.Members[0].Store, Incarnation: 1})
 		require.NoError(t, err)
 		stream, _, err := cl.endpoint(1, address(1)).Dial(t.Context(), address(2), protocol.ServiceRaft, data)
 		require.NoError(t, err)
