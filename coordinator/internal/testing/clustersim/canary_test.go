@@ -224,7 +224,7 @@ func (r *run) checkGranted(p *canary) {
 // checkLockDelay checks that the key of a lost lease is still locked, unless its lock-delay may
 // have elapsed (G12). The process may have crashed, closed or reconnected.
 func (r *run) checkLockDelay(p *canary) {
-	lockedUntil := (<-p.reliedUntil).Add(r.canaryLockDelay())
+	lockedUntil := (<-p.reliedUntil).Add(inBubbleTime(r.canaryLockDelay()))
 	if p.lease.Held() {
 		return
 	}

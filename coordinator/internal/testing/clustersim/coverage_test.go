@@ -108,6 +108,7 @@ func newCoverage() *coverage {
 	for _, k := range scenarioKinds {
 		c.add("scenario: "+k.name, 0)
 	}
+	c.add("scenario: "+slowHolderScenario, 0)
 	for _, m := range misuses {
 		c.add("misuse: "+m.name, 0)
 	}

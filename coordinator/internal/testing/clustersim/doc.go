@@ -8,7 +8,8 @@
 //
 // A seed chooses a plan: the layout, the timeouts, the pace of the workload, whether to use TLS,
 // the storage, which is mostly ephemeral, and the faults of each round.
-// Each process also gets one of two adjacent protocol versions.
+// Each process also gets one of two adjacent protocol versions. Its clock has a rate of its own, within
+// the 5% that the guarantees allow, which changes with each round; see clocks_test.go.
 // If the seed is a multiple of 3, the members tell their clients that they are crowded.
 //
 // The members and spares find each other through one DNS name, and bootstrap with partial answers and a
@@ -103,7 +104,7 @@
 //     blocks a goroutine forever, which a bubble does not allow.
 //   - A pause isolates the node, stops its lease clock, and blocks its log writes and its
 //     workers. Its other goroutines and its Raft timers keep running.
-//   - No clock runs fast, so a delay that lacks its margin for drift (G12) goes unnoticed.
+//   - Only the clock that measures leases has a rate of its own. Raft's ticks and all timers use the bubble's.
 //   - The faulty client does not exhaust connections or buffers. That would legally
 //     reclaim the sessions of other clients or refuse them.
 //   - An old binary only claims an old machine version. No cluster runs with mixed machine versions.

@@ -110,10 +110,7 @@ var faultKinds = []faultKind{
 		n.SetFaults(func(f *testcluster.Faults) { f.Paused = true })
 		return affects(n)
 	}},
-	{"clock drift", anyNode, func(r *run, n *node) effect {
-		n.SetFaults(func(f *testcluster.Faults) { f.ClockRate = slowestClockRate })
-		return affects()
-	}},
+	{"slow holder", anyNode, (*run).isolateSlowHolder},
 	{"wall clock jump", anyMember, (*run).jumpWallClock},
 	{"raised tokens", healthyCluster, (*run).raiseTokens},
 	{"isolation", anyNode, func(r *run, n *node) effect {
@@ -617,6 +614,7 @@ func (r *run) healMachine(n *node) {
 	n.SetFaults(func(f *testcluster.Faults) {
 		*f = testcluster.NoFaults()
 		f.WriteDelay = r.WriteDelay
+		f.ClockRate = r.pickClockRate()
 	})
 }
 

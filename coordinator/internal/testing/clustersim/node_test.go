@@ -74,14 +74,6 @@ type process struct {
 // instance lets process embed two types that are named Process.
 type instance = testcluster.Process
 
-// slowestClockRate makes two clocks differ as much as rates of 0.95 and 1.05 do.
-//
-// No clock is faster than the bubble's. The history takes Lease.Remaining as a duration on the
-// bubble's clock, so with a faster clock, a correct lease could end before the time that the history
-// has recorded. Slow clocks suffice to test expiry, which depends only on the ratio of the holder's
-// clock to the leader's.
-const slowestClockRate = 0.95 / 1.05
-
 // lowDiskBytes is too little free space for new requests.
 const lowDiskBytes = 200 << 20
 

@@ -212,8 +212,8 @@ func (p plan) maxTTL() time.Duration { return 2 * p.TTL }
 // that follows a recovery, or for the expiry of a lease and its delays.
 func (p plan) progressTimeout() time.Duration { return 8 * p.TTL }
 
-// recoveryWait is how long a new cluster grants nothing. The members' clocks may run 5% fast.
-func (p plan) recoveryWait() time.Duration { return p.maxTTL() * 105 / 100 }
+// recoveryWait is how long a new cluster grants nothing.
+func (p plan) recoveryWait() time.Duration { return inBubbleTime(p.maxTTL()) }
 
 // healingTimeout bounds an automatic recovery. With the default settings, it is 150 seconds.
 func (p plan) healingTimeout() time.Duration {

@@ -28,11 +28,12 @@ type run struct {
 	plan
 	deployment
 
-	t       *testing.T      // of the bubble
-	ctx     context.Context // canceled when the run ends
-	rng     *rand.Rand
-	dir     string
-	network *testcluster.Network
+	t         *testing.T      // of the bubble
+	ctx       context.Context // canceled when the run ends
+	rng       *rand.Rand
+	clockRand *rand.Rand // for the rates of the clocks
+	dir       string
+	network   *testcluster.Network
 
 	allNodes []*node // including deleted ones
 	members  []*node // including spares
@@ -90,7 +91,7 @@ func simulate(t *testing.T, in input, dir string, res *result) {
 	p, err := newPlan(in)
 	require.NoError(t, err)
 	rng := newRand(in.seed, 1)
-	r := &run{plan: p, rng: rng, dir: dir, reached: newCoverage()}
+	r := &run{plan: p, rng: rng, clockRand: newRand(in.seed, 2), dir: dir, reached: newCoverage()}
 	tags := workload.Shuffled(rng, workload.KeyPerGroup("key", r.Groups))
 	r.keys = workload.NewKeys(tags[:min(len(tags), maxWorkloadGroups)], 0)
 	r.freeTags = workload.KeyPerGroup("free", 2*r.Groups)[:r.Groups] // they keep their groups if a recovery doubles the number

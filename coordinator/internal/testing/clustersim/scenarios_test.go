@@ -59,26 +59,40 @@ const scenariosPerRound = 4
 // startScenarios starts a few scenarios of different kinds.
 func (r *run) startScenarios() {
 	for _, kind := range workload.Shuffled(r.rng, scenarioKinds)[:scenariosPerRound] {
-		s := &scenario{
-			r: r, name: kind.name, rng: r.newRand(), admin: r.admin.process,
-			subject: workload.Pick(r.rng, r.nodes()...).process,
-			other:   workload.Pick(r.rng, r.nodes()...).process,
-		}
-		s.memberAddress = workload.Pick(r.rng, r.members...).address
-		s.key, s.laterKey = r.pickKeyPair(kind.name)
+		s := r.newScenario(kind.name)
 		if kind.shutsDown {
 			s.subject = r.startExtraClient()
 		}
-		r.scenarios.Store(s, nil)
-		go func() {
-			defer r.scenarios.Delete(s)
+		r.startScenario(s, func() {
 			s.sleepUpTo(r.TTL)
 			kind.run(s)
 			if kind.shutsDown {
 				r.closeExtraClient(s.subject)
 			}
-		}()
+		})
 	}
+}
+
+// newScenario returns a scenario with unused keys. It needs a running process.
+func (r *run) newScenario(name string) *scenario {
+	running := filter(r.nodes(), (*node).running)
+	s := &scenario{
+		r: r, name: name, rng: r.newRand(), admin: r.admin.process,
+		subject: workload.Pick(r.rng, running...).process,
+		other:   workload.Pick(r.rng, running...).process,
+	}
+	s.memberAddress = workload.Pick(r.rng, r.members...).address
+	s.key, s.laterKey = r.pickKeyPair(name)
+	return s
+}
+
+// startScenario makes the calls of s in the background.
+func (r *run) startScenario(s *scenario, calls func()) {
+	r.scenarios.Store(s, nil)
+	go func() {
+		defer r.scenarios.Delete(s)
+		calls()
+	}()
 }
 
 // checkScenariosEnd checks that no scenario waits forever.
@@ -176,7 +190,7 @@ func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 		lockedUntil = s.subject.relyOn(holding, lease)
 		lost = !lease.Held()
 		if lost || panics {
-			lockedUntil = lockedUntil.Add(lockDelay)
+			lockedUntil = lockedUntil.Add(inBubbleTime(lockDelay))
 		}
 		s.checkRevoker(lease.Err())
 		if panics {
@@ -206,7 +220,7 @@ func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 		s.reportf("the next holder started %v early (lost: %t, panicked: %t, lock-delay: %v)", early, lost, panics, lockDelay)
 	}
 	// A recovery discards minimum holds, but its wait outlasts this one.
-	if early := requested.Add(minHold).Sub(nextAt); early > 0 {
+	if early := requested.Add(inBubbleTime(minHold)).Sub(nextAt); early > 0 {
 		s.reportf("the next holder started %v before the end of the minimum hold", early)
 	}
 }
