@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftlog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -359,5 +360,25 @@ func TestRemove_ClosesRelayConnections(t *testing.T) {
 		go conn.Run(nil, func(protocol.Cluster) {})
 		cl.removeMembers(1, 3)
 		cl.waitFor(func() bool { return conn.Err() != nil })
+	})
+}
+
+func TestRetire_MemberRejoinsWholeCluster(t *testing.T) {
+	withRunningCluster(t, func(t *testing.T, cl *cluster) {
+		n := cl.nodes[1]
+		old := n.in()
+		old.retire(catalog.Decision{Retire: catalog.CauseLost})
+		cl.waitFor(func() bool { return n.in() != old })
+		cl.waitReplaced(1)
+		require.Equal(t, old.Membership().ID, n.Membership().ID)
+	})
+}
+
+func TestSeedsClient_AsksUnlistedMembers(t *testing.T) {
+	withRunningCluster(t, func(t *testing.T, cl *cluster) {
+		cl.stop(1)
+		cl.peers = []nodeID{1}
+		cl.start(1)
+		require.Len(t, cl.nodes[1].SeedsClient().Round(t.Context(), seeds.Question{}).Processes(), 3)
 	})
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
@@ -208,6 +209,33 @@ func (cl *cluster) requireIdle(n *testNode) {
 		require.FailNow(cl.t, "an idle node woke its loops")
 	case <-time.After(exchangeInterval):
 	}
+}
+
+var admin = transport.Identity{Cluster: "test", Client: "admin", Admin: true}
+
+// sendOrder orders one node to retire from its present cluster.
+func (cl *cluster) sendOrder(from transport.Identity, to nodeID, stopped ...string) error {
+	client := seeds.Client{Endpoint: cl.endpoint(from, "operator")}
+	defer client.Endpoint.Close()
+	order := &catalog.Order{Clusters: []catalog.ClusterID{cl.nodes[to].Membership().ID}, Stopped: stopped}
+	_, err := client.Ask(cl.t.Context(), address(to), seeds.Question{Order: order})
+	return err
+}
+
+// requireGeneration waits until the nodes have a quorum in a cluster with the given generation.
+func (cl *cluster) requireGeneration(generation uint64, ids ...nodeID) {
+	for _, id := range ids {
+		cl.waitFor(func() bool { return cl.nodes[id].Membership().Generation == generation })
+	}
+	cl.waitReady(ids...)
+}
+
+func withRunningCluster(t *testing.T, test func(*testing.T, *cluster)) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		test(t, cl)
+	})
 }
 
 func TestDirectoryError_Classifies(t *testing.T) {

@@ -199,6 +199,16 @@ func (c *cluster) kill(id nodeID) {
 	c.remove(id).kill()
 }
 
+// loseDisks kills the members, and starts them again with empty directories.
+func (c *cluster) loseDisks(ids ...nodeID) {
+	c.t.Helper()
+	for _, id := range ids {
+		c.kill(id)
+		require.NoError(c.t, os.RemoveAll(c.dataDir(id)))
+	}
+	c.start(ids...)
+}
+
 // stop calls method, "Close" or "Shutdown", and requires a clean exit. It stops the nodes together,
 // because the second of three members would otherwise wait for a spare.
 func (c *cluster) stop(method string, ids ...nodeID) {

@@ -27,14 +27,6 @@
 // When a cluster test fails, it keeps the node logs, goroutine dumps, journals
 // and data directories, and prints their location.
 //
-// # Membership test
-//
-// TestMembership grows a cluster, replaces its members and shrinks it, and logs the
-// longest pause in grants during each change. The nightly tier repeats this with
-// crashes, snapshots and old disks:
-//
-//	PALISADE_TEST=nightly go test ./coordinator/internal/testing/e2e -v -run TestMembership
-//
 // # Torture test
 //
 // TestTorture runs three or four members, up to two spares, and two clients. It injects process,

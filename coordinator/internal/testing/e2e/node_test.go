@@ -56,7 +56,6 @@ type Node struct {
 	observed http.Handler                  // nil without NodeConfig.Observed
 	pool     *workerPool                   // nil unless workers are running
 	leases   map[string]*coordinator.Lease // from Acquire
-	samplers *samplers                     // from StartSamplers
 	counters workload.Counters
 	fresh    atomic.Uint64 // keys locked because of NodeConfig.FreshKeys
 }
@@ -76,7 +75,6 @@ type NodeConfig struct {
 	ElectionTimeout, TTL time.Duration
 	MaxTTL               time.Duration // the default is longTTL
 	SnapshotEntries      uint64
-	Zones                map[nodeID]string
 
 	// Proxies maps a member's address to the proxy to dial instead. Listing proxies in Seeds
 	// would not do, because a node dials the addresses that its peers advertise.
@@ -89,10 +87,8 @@ type NodeConfig struct {
 	Workers        int    // goroutines that take locks
 	LongHolds      bool   // workers sometimes hold a lease for up to two TTLs
 	AllFeatures    bool   // workers also use lock modes, delays, Revoke, Watch and nested acquires
-	FixedTTL       bool   // workers never choose another TTL
 	FreshKeys      bool   // besides its workers, the node keeps locking keys that were never used before
 	Observed       bool   // the node has logs of lock events, metrics and a dashboard
-	ReportSteps    bool   // the node calls Register.Step around each membership step
 	HostnamePrefix string // if set, the hostname becomes this prefix plus the node ID
 	DiskFree       uint64 // if set, overrides the free disk space, in bytes
 }
@@ -153,9 +149,6 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 	}
 	n.config = cfg
 	logger := slog.New(slog.NewTextHandler(os.Stderr, nil))
-	if cfg.ReportSteps {
-		env.OnStep, env.AfterStep = n.stepHook(false), n.stepHook(true)
-	}
 	if len(cfg.Proxies) > 0 {
 		env.Network = &proxyNetwork{proxies: cfg.Proxies}
 	}
@@ -177,18 +170,9 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 	n.coord, err = member.Open(hooks.With(context.Background(), env), member.Config{
 		Dir: cfg.Dir, Storage: storage, Cluster: clusterName, Name: cfg.ID.name(), Seeds: cfg.Seeds, Listen: listen, Advertise: cfg.Address, TLS: cfg.TLS,
 		Groups: cfg.Groups, Replicas: cfg.Replicas, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL, MaxTTL: cmp.Or(cfg.MaxTTL, longTTL),
-		Size: cfg.Size, ReplaceAfter: cfg.ReplaceAfter, Zone: cfg.Zones[cfg.ID], Logger: logger, Observers: observers,
+		Size: cfg.Size, ReplaceAfter: cfg.ReplaceAfter, Logger: logger, Observers: observers,
 	})
 	return err
-}
-
-func (n *Node) stepHook(after bool) func(string) {
-	return func(name string) {
-		step, retry := Step{Node: n.config.ID, Name: name, After: after}, false
-		for n.register.Call("Register.Step", step, &retry) == nil && retry {
-			time.Sleep(20 * time.Millisecond)
-		}
-	}
 }
 
 // proxyNetwork redirects dials; see NodeConfig.Proxies.
@@ -266,6 +250,9 @@ func (n *Node) WaitReady(Empty, *Empty) error {
 	}
 }
 
+// Started is the readiness probe.
+func (n *Node) Started(Empty, *Empty) error { return n.coord.Started() }
+
 // Resize sets the number of members and waits until the cluster has reconciled.
 func (n *Node) Resize(size int, _ *Empty) error {
 	ctx, cancel := waitContext()
@@ -288,12 +275,6 @@ func (n *Node) RemoveMember(id coordinator.NodeID, _ *Empty) (err error) {
 		return err
 	}
 	return admin.WaitReconciled(ctx, n.coord)
-}
-
-func (n *Node) SetAutoRepair(enabled bool, _ *Empty) error {
-	ctx, cancel := waitContext()
-	defer cancel()
-	return admin.SetAutoRepair(ctx, n.coord, enabled)
 }
 
 func (n *Node) Cluster(_ Empty, info *admin.Cluster) (err error) {
@@ -395,7 +376,6 @@ type Sample struct {
 	Err          string // Status.Err
 	MemberErr    string
 	StorageErr   string
-	Outage       string // Status.Outage
 	Client       bool
 	Spare        bool
 	DiskLow      bool
@@ -409,7 +389,6 @@ type Sample struct {
 // Counters that tests check.
 const (
 	expiredWhileValid  = "leases expired while still valid" // must stay zero (G3)
-	lostToTimeout      = "leases lost to renewal timeout"
 	snapshotsInstalled = "snapshots installed"
 	watchStates        = "watch states checked"
 	nestedGranted      = "nested acquires granted"
@@ -425,19 +404,19 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 	*s = Sample{
 		Client: n.config.Client, DiskLow: st.Member != nil && st.Member.DiskErr != nil, Requests: st.Requests,
 		Counters: map[string]uint64{
-			"batches":                 st.Batches,
-			"batch retries":           counters.Retries,
-			"renewal failures":        counters.RenewFailures,
-			lostToTimeout:             counters.LostRenewalTimeout,
-			"leases lost to max hold": counters.LostMaxHold,
-			"waiters requeued":        st.Requeues,
-			"member switches":         st.MemberSwitches,
-			expiredWhileValid:         counters.LostExpired,
-			watchStates:               n.counters.Watched.Load(),
-			nestedGranted:             n.counters.Nested.Load(),
-			freshKeysLocked:           n.fresh.Load(),
-			cachedGrants:              n.counters.Cached.Load(),
-			deadlocksDetected:         counters.Deadlocks,
+			"batches":                        st.Batches,
+			"batch retries":                  counters.Retries,
+			"renewal failures":               counters.RenewFailures,
+			"leases lost to renewal timeout": counters.LostRenewalTimeout,
+			"leases lost to max hold":        counters.LostMaxHold,
+			"waiters requeued":               st.Requeues,
+			"member switches":                st.MemberSwitches,
+			expiredWhileValid:                counters.LostExpired,
+			watchStates:                      n.counters.Watched.Load(),
+			nestedGranted:                    n.counters.Nested.Load(),
+			freshKeysLocked:                  n.fresh.Load(),
+			cachedGrants:                     n.counters.Cached.Load(),
+			deadlocksDetected:                counters.Deadlocks,
 		},
 	}
 	if st.Err != nil {
@@ -451,7 +430,6 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 	}
 	s.NodeID = st.NodeID
 	s.ClusterID = st.ClusterID
-	s.Outage = st.Outage
 	s.Spare = st.Member.Spare
 	if st.Member.StorageErr != nil {
 		s.StorageErr = st.Member.StorageErr.Error()

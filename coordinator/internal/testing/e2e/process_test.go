@@ -156,17 +156,6 @@ func (p *process) call(method string, args, reply any) {
 	require.NoError(p.t, p.try(method, args, reply), "%s; see %s", method, p.logPath)
 }
 
-// waitSpare waits until the node is a spare.
-func (p *process) waitSpare() {
-	p.t.Helper()
-	testutil.Poll(p.t, "the node to become a spare; see "+p.logPath, func() bool {
-		var s Sample
-		p.call("Sample", nil, &s)
-		require.Empty(p.t, s.Err)
-		return s.Spare
-	})
-}
-
 func (p *process) signal(sig syscall.Signal) {
 	p.t.Helper()
 	require.NoError(p.t, p.cmd.Process.Signal(sig))

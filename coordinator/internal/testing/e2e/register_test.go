@@ -9,7 +9,6 @@ import (
 	"os"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -26,9 +25,6 @@ type Register struct {
 	accepted   map[nodeID]int
 	stale      int
 	violations []string
-
-	holdSteps atomic.Bool // membership steps must pass through steps
-	steps     chan Step
 }
 
 // registerRound is the register's state for one round.
@@ -55,7 +51,7 @@ type loggedWrite struct {
 var errRoundClosed = errors.New("round is closed")
 
 func newRegister() *Register {
-	return &Register{rounds: map[int]*registerRound{}, accepted: map[nodeID]int{}, steps: make(chan Step)}
+	return &Register{rounds: map[int]*registerRound{}, accepted: map[nodeID]int{}}
 }
 
 // Write atomically checks the token, stores the value and logs the attempt.
@@ -109,28 +105,6 @@ func (r *Register) Report(violation string, _ *Empty) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.violations = append(r.violations, violation)
-	return nil
-}
-
-// Step is a step of a membership change; see hooks.Env.OnStep.
-type Step struct {
-	Node  nodeID
-	Name  string
-	After bool
-
-	resume chan struct{} // closed by the test
-}
-
-// Step lets the test act while a leader waits before or after a step. If the test is
-// busy, the leader must retry, because a blocked call would outlive a killed process.
-func (r *Register) Step(s Step, retry *bool) error {
-	s.resume = make(chan struct{})
-	select {
-	case r.steps <- s:
-		<-s.resume
-	default:
-		*retry = r.holdSteps.Load()
-	}
 	return nil
 }
 

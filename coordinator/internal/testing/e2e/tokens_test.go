@@ -11,6 +11,7 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
+// Tests in virtual time replace the clock from which tokens start. This one uses the real clock.
 func TestTokens_ContinueAfterAllDirectoriesAreWiped(t *testing.T) {
 	integration(t)
 	c := newCluster(t)

@@ -118,7 +118,7 @@ func (n *Node) StartWorkers(load Workload, _ *Empty) error {
 		Name: fmt.Sprintf("%s%d.%d", role, n.config.ID, os.Getpid()), Coordinator: n.coord,
 		Counters: &n.counters, WaitRunning: func() {}, Report: n.report,
 		TTL: n.config.TTL, MinTTL: 4 * n.config.ElectionTimeout, Pace: 10 * time.Millisecond,
-		AllFeatures: n.config.AllFeatures, LongHolds: n.config.LongHolds, FixedTTL: n.config.FixedTTL, Admin: !n.config.Client,
+		AllFeatures: n.config.AllFeatures, LongHolds: n.config.LongHolds, Admin: !n.config.Client,
 	}}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	if err := p.openJournal(load.Round); err != nil {

@@ -33,7 +33,8 @@ const (
 	maxPause = 3 * time.Second
 )
 
-// deployment is a Kubernetes Deployment with ephemeral disks behind a headless Service.
+// deployment is a set of processes with ephemeral disks that one DNS name lists. It starts and stops a process
+// only when the test says so. Package clustersim has the model of Kubernetes, with rollouts and crash loops.
 type deployment struct {
 	*harness.Cluster
 	t           *testing.T
@@ -127,14 +128,6 @@ func (d *deployment) remove(pod *harness.Node) {
 	d.listed.Delete(hostOf(pod))
 }
 
-// rollOut replaces each pod as the default rolling update of three does.
-func (d *deployment) rollOut() {
-	for range len(d.pods) {
-		d.add(1)
-		d.terminate(1)
-	}
-}
-
 func (d *deployment) connect() *coordinator.Coordinator {
 	return d.AddClient(func(cfg *coordinator.ClientConfig) {
 		cfg.Seeds = []string{serviceSeed}
@@ -192,7 +185,12 @@ func requireUndisturbed(t *testing.T, c *coordinator.Coordinator, change func())
 func TestDeployment_KeepsLeases(t *testing.T) {
 	const promptly = 3 * member.DefaultElectionTimeout
 	for name, change := range map[string]func(*deployment){
-		"rolling update": (*deployment).rollOut,
+		"replaced one by one": func(d *deployment) {
+			for range 3 {
+				d.add(1)
+				d.terminate(1)
+			}
+		},
 		"scaled to 12 and back": func(d *deployment) {
 			d.add(9)
 			d.requireSettled(3, promptly)
@@ -228,12 +226,6 @@ func TestDeployment_KeepsLeases(t *testing.T) {
 				d.kill(1)
 				d.add(1)
 			}
-		},
-		"resized": func(d *deployment) {
-			d.add(2)
-			require.NoError(d.t, admin.Resize(harness.Context(d.t), d.pods[0].Coordinator(), 5))
-			d.requireSettled(5, promptly)
-			require.NoError(d.t, admin.Resize(harness.Context(d.t), d.pods[0].Coordinator(), 3))
 		},
 		"failed store": func(d *deployment) {
 			d.add(1)

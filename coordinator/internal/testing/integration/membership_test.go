@@ -102,12 +102,14 @@ func replaceNode3(t *testing.T, c *harness.Cluster) {
 func TestMembership_ReplaceWipedMember(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3)
+		var log testutil.Buffer
+		c := harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) { logTo(&log)(cfg) }))
 		lease := c.Node(3).Acquire(t, "held")
 		c.Node(3).Wipe()
 		c.Node(3).Restart()
 		c.WaitFor(t, func() bool { return errors.Is(c.Node(3).Coordinator().Ready(), coordinator.ErrNotMember) })
 		replaceNode3(t, c)
+		require.Regexp(t, `msg="automatic repair committed" .*member=3 .*another store answers`, log.String())
 		require.Equal(t, lease.Token(), c.Node(3).Inspect(t, "held").Holder.Token, "a replacement must not end a lease")
 	})
 }

@@ -93,7 +93,7 @@ func (w *Worker) lock(ctx context.Context, keys []string, opts ...coordinator.Ac
 	defer cancel()
 
 	r := request{try: w.chance(30), hasMaxHold: w.chance(5), revocable: w.chance(50)}
-	if w.chance(25) && !w.FixedTTL {
+	if w.chance(25) {
 		longest := cmp.Or(w.MaxTTL, protocol.MaxTTL) - w.maxLockDelay()
 		opts = append(opts, coordinator.WithTTL(min(w.MinTTL+w.upTo(w.TTL), longest)))
 	}

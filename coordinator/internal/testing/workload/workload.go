@@ -37,7 +37,6 @@ type Process struct {
 
 	AllFeatures bool // use all lock modes and options, not only exclusive locks
 	LongHolds   bool // hold some leases for up to two TTLs
-	FixedTTL    bool // never use WithTTL
 	Admin       bool // the process may revoke
 
 	CertificateExpires bool // the process may start with a certificate that expires during the run
