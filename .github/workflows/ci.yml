@@ -17,6 +17,8 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the api step needs the tags
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"

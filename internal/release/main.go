@@ -3,8 +3,7 @@
 //
 // Usage, from the root of the repository:
 //
-//	go run -C internal/release . api            compare the public API with api.txt
-//	go run -C internal/release . api -update    rewrite api.txt
+//	go run -C internal/release . api            compare the public API with that of the latest release
 //	go run -C internal/release . tag VERSION    commit and tag a release
 //	go run -C internal/release . rehearse DIR   release a copy of the working tree to a module proxy in DIR
 //
@@ -42,9 +41,7 @@ func dispatch(args []string) error {
 	}
 	switch {
 	case slices.Equal(args, []string{"api"}):
-		return checkAPI(repo)
-	case slices.Equal(args, []string{"api", "-update"}):
-		return updateAPI(repo)
+		return checkAPI(repo, os.Stdout)
 	case len(args) == 2 && args[0] == "tag":
 		tags, err := tag(repo, args[1])
 		if err != nil {
@@ -56,7 +53,7 @@ func dispatch(args []string) error {
 	case len(args) == 2 && args[0] == "rehearse":
 		return rehearse(repo, args[1], os.Stdout)
 	}
-	return errors.New("usage: release api [-update] | tag VERSION | rehearse DIR")
+	return errors.New("usage: release api | tag VERSION | rehearse DIR")
 }
 
 // run runs a command in dir and returns its standard output without the last newline.

@@ -14,25 +14,10 @@ import (
 
 const librarySource = `package lib
 
-import "github.com/palisade-go/palisade/internal/hidden"
-
-const Limit = 1
-
 type Config struct {
 	Name    string
-	Options []hidden.Options
 	private int
 }
-
-type Alias = hidden.Aliased
-
-type Store interface{ Get(key string) error }
-
-func (c Config) Check(strict bool) error { return nil }
-
-func Sum[T hidden.Number](values ...T) {}
-
-func Watch(interface{ Notify(hidden.Event) }) {}
 `
 
 func nestedGoMod(dir string) string {
@@ -46,8 +31,7 @@ func newRepository(t *testing.T) string {
 		"CHANGELOG.md":              "## Unreleased\n\n## 0.2.0\n\n## 0.1.0\n",
 		"go.mod":                    "module " + rootModule + "\n\ngo 1.25.0\n",
 		"lib/lib.go":                librarySource,
-		"internal/hidden/hidden.go": "package hidden\n\ntype Options struct{ Size int }\n\ntype Aliased struct{ Count int }\n\nfunc Unused() {}\n",
-		"internal/hidden/more.go":   "package hidden\n\ntype Number interface{ int | uint }\n\ntype Event struct{ Key string }\n",
+		"internal/hidden/hidden.go": "package hidden\n\nfunc Unused() {}\n",
 		"adapter/go.mod":            nestedGoMod("adapter"),
 		"adapter/adapter.go":        "package adapter\n\nimport \"" + rootModule + "/lib\"\n\nvar Default lib.Config\n",
 		"bench/go.mod":              nestedGoMod("bench"),
@@ -141,31 +125,43 @@ func TestTag_ChangesNothingAfterAnError(t *testing.T) {
 	}
 }
 
-func TestCheckAPI_ReportsOnlyVisibleChanges(t *testing.T) {
+func TestCheckAPI_WithoutRelease(t *testing.T) {
 	repo := newRepository(t)
-	require.NoError(t, updateAPI(repo))
-	for _, test := range []struct{ file, before, after, want string }{
-		{"lib/lib.go", "strict bool", "renamed bool", ""},
-		{"lib/lib.go", "private int", "other string", ""},
-		{"internal/hidden/hidden.go", "Unused", "Renamed", ""},
-		{"lib/lib.go", "Limit = 1", "Limit = 2", "- lib: const Limit untyped int = 1"},
-		{"lib/lib.go", "private int", "Added int", "+ lib: type Config, field Added int"},
-		{"lib/lib.go", "(c Config)", "(c *Config)", "- lib: type Config, method (Config) Check func(bool) error"},
-		{"lib/lib.go", "error }", "error; Close() }", "- lib: type Store interface { Get }"},
-		{"internal/hidden/hidden.go", "Size int", "Size uint", "- internal/hidden: type Options, field Size int"},
-		{"internal/hidden/hidden.go", "Count int", "Count int; f func()", "- internal/hidden: type Aliased is comparable"},
-		{"internal/hidden/more.go", "int | uint", "int", "- internal/hidden: type Number interface{int | uint}"},
-		{"internal/hidden/more.go", "Key string", "Key []byte", "- internal/hidden: type Event, field Key string"},
-		{"lib/lib.go", "Check(", "check(", "- lib: type Config, method (Config) Check"},
-		{"lib/lib.go", "strict bool", "strict int", "+ lib: type Config, method (Config) Check func(int) error"},
-		{"adapter/adapter.go", "Default", "Renamed", "- adapter: var Default lib.Config"},
+	var out strings.Builder
+	require.NoError(t, checkAPI(repo, &out))
+	assert.Contains(t, out.String(), "not compared")
+
+	shallow := t.TempDir()
+	git(t, repo, "clone", "--depth=1", "file://"+repo, shallow)
+	assert.ErrorContains(t, checkAPI(shallow, &out), "shallow clone")
+}
+
+func TestCheckAPI_OnlyMinorReleaseMayBreak(t *testing.T) {
+	repo := newRepository(t)
+	_, err := tag(repo, "v0.2.0")
+	require.NoError(t, err)
+	for _, test := range []struct {
+		file, before, after string
+		next                string // the newest heading of the changelog
+		want                string
+		fails               bool
+	}{
+		{"internal/hidden/hidden.go", "Unused", "Renamed", "Unreleased", "0 changes since v0.2.0", false},
+		{"lib/lib.go", "private int", "Added int", "Unreleased", "Config.Added: added", false},
+		{"lib/lib.go", "Name", "name", "0.2.1", "Config.Name: removed", true},
+		{"lib/lib.go", "Name", "name", "0.3.0", "Config.Name: removed", false},
+		{"adapter/adapter.go", "Default", "Renamed", "Unreleased", "Default: removed", true},
 	} {
 		replaceInFile(t, filepath.Join(repo, test.file), test.before, test.after)
-		if err := checkAPI(repo); test.want == "" {
-			assert.NoError(t, err)
+		replaceInFile(t, filepath.Join(repo, "CHANGELOG.md"), "Unreleased", test.next)
+		var out strings.Builder
+		err := checkAPI(repo, &out)
+		if test.fails {
+			assert.ErrorContains(t, err, "incompatible with v0.2.0")
 		} else {
-			assert.ErrorContains(t, err, test.want)
+			assert.NoError(t, err)
 		}
-		git(t, repo, "checkout", "--", test.file)
+		assert.Contains(t, out.String(), test.want)
+		git(t, repo, "checkout", "--", ".")
 	}
 }
