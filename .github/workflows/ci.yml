@@ -23,7 +23,7 @@ jobs:
         with:
           go-version: "1.26"
           cache-dependency-path: "**/go.sum"
-      - uses: mamba-org/setup-micromamba@v2 # for SeaweedFS, Kubernetes and Compose
+      - uses: mamba-org/setup-micromamba@v2 # for SeaweedFS
       - run: bash .ci/run
 
   nightly:

@@ -273,7 +273,7 @@ func (n *namespace) query(sql string) *exec.Cmd {
 func (n *namespace) apply(extra string) {
 	dir := writeOverlay(n.t, testPatches+extra)
 	writeFile(n.t, filepath.Join(dir, "database-url"), n.databaseURL)
-	objects := render(n.t, dir)
+	objects := parseManifests(n.t, run(n.t, exec.Command("kubectl", "kustomize", dir)))
 	var text strings.Builder
 	encoder := yaml.NewEncoder(&text)
 	for _, kind := range []string{"ConfigMap", "Secret", "Service", "NetworkPolicy", "PodDisruptionBudget", "Deployment", "StatefulSet"} {

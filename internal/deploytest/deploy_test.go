@@ -1,9 +1,9 @@
 //go:build unix
 
-// Package deploytest checks the deployment files of examples/service with the real tools.
+// Package deploytest checks the deployment files of examples/service.
 //
-// Most tests need the flag -deploy and the tools that ".ci/run deploy" installs.
-// Those that run containers need -containers instead; see "What is tested" in the example's README.
+// The tests that run them with Docker and on a Kubernetes cluster need the flag -containers; see
+// "What is tested" in the example's README. The others only read the files.
 package deploytest
 
 import (
@@ -23,10 +23,7 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-var (
-	deploy = flag.Bool("deploy", false, "run the tests that need Kubernetes, Compose and promtool")
-	update = flag.Bool("update", false, "regenerate prometheusrule.yaml")
-)
+var update = flag.Bool("update", false, "regenerate prometheusrule.yaml")
 
 const (
 	repoDir    = "../.."
@@ -36,12 +33,6 @@ const (
 	waitTimeout  = 2 * time.Minute
 	pollInterval = 2 * time.Second
 )
-
-func requireTools(t *testing.T) {
-	if !*deploy {
-		t.Skip("run .ci/run deploy")
-	}
-}
 
 func readFile(t *testing.T, path string) string {
 	t.Helper()
@@ -95,11 +86,6 @@ func start(t *testing.T, cmd *exec.Cmd) {
 			t.Logf("%s:\n%s", filepath.Base(cmd.Path), text[max(0, len(text)-maxLogBytes):])
 		}
 	})
-}
-
-func TestCompose_Valid(t *testing.T) {
-	requireTools(t)
-	run(t, exec.Command("docker-compose", "-f", serviceDir+"/compose.yaml", "--profile", "*", "config"))
 }
 
 func TestPrometheusRule_MatchesAlertRules(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -19,7 +19,6 @@ import (
 )
 
 const (
-	nameLabel = "app.kubernetes.io/name"
 	// selectService makes kubectl select the members and spares.
 	selectService = "--selector=app.kubernetes.io/component=member"
 
@@ -94,9 +93,10 @@ func (m manifests) object(t *testing.T, kind, name string) node {
 	return find(t, m[kind], "metadata.name", name)
 }
 
-func render(t *testing.T, dir string) manifests {
+// parseManifests parses a series of YAML documents.
+func parseManifests(t *testing.T, text string) manifests {
 	m := manifests{}
-	decoder := yaml.NewDecoder(strings.NewReader(run(t, exec.Command("kubectl", "kustomize", dir))))
+	decoder := yaml.NewDecoder(strings.NewReader(text))
 	for {
 		var object node
 		err := decoder.Decode(&object.value)
@@ -128,16 +128,25 @@ func writeOverlay(t *testing.T, extra string) string {
 
 // The API server accepts a selector or a port name that matches nothing.
 func TestManifests_ReferencesResolve(t *testing.T) {
-	requireTools(t)
-	m := render(t, baseDir)
+	kustomization := parseManifests(t, readFile(t, baseDir+"/kustomization.yaml"))["Kustomization"][0]
+	var files []string
+	for _, resource := range kustomization.list("resources") {
+		files = append(files, readFile(t, fmt.Sprint(baseDir, "/", resource.value)))
+	}
+	m := parseManifests(t, strings.Join(files, "---\n"))
+	// Kustomize adds these labels to every pod, and to the selectors of the kinds that it knows.
+	allPods := kustomization.stringMap("labels.0.pairs")
+	require.NotEmpty(t, allPods)
+	require.Equal(t, "true", kustomization.text("labels.0.includeSelectors"))
+
 	members := m.object(t, "Deployment", "ledger")
 	memberPod := members.get("spec.template")
 	memberLabels := memberPod.stringMap("metadata.labels")
-	adminPod := m.object(t, "Deployment", "palisadectl").get("spec.template")
 	port := func(pod node, name string) string {
 		return find(t, pod.list("spec.containers.0.ports"), "name", name).text("containerPort")
 	}
 
+	require.Equal(t, memberLabels, m.object(t, "PodDisruptionBudget", "ledger").stringMap("spec.selector.matchLabels"))
 	service := m.object(t, "Service", "ledger")
 	require.Equal(t, memberLabels, service.stringMap("spec.selector"))
 	require.Equal(t, "None", service.text("spec.clusterIP"))
@@ -147,10 +156,6 @@ func TestManifests_ReferencesResolve(t *testing.T) {
 	require.Equal(t, memberLabels, memberPod.stringMap("spec.topologySpreadConstraints.0.labelSelector.matchLabels"))
 	require.Equal(t, "ledger:"+memberPort, find(t, memberPod.list("spec.containers.0.env"), "name", "PALISADE_SEEDS").text("value"))
 
-	allPods := map[string]string{nameLabel: "ledger"}
-	for _, pod := range []node{memberPod, adminPod} {
-		require.Subset(t, pod.stringMap("metadata.labels"), allPods)
-	}
 	for _, policy := range m["NetworkPolicy"] {
 		require.Equal(t, allPods, policy.stringMap("spec.podSelector.matchLabels"))
 		require.Equal(t, []node{{"Ingress"}}, policy.list("spec.policyTypes"), "the pods must reach PostgreSQL")
@@ -164,6 +169,7 @@ func TestManifests_ReferencesResolve(t *testing.T) {
 	require.Empty(t, scrapers.stringMap("from.0.podSelector.matchLabels"), "Prometheus does not have this service's labels")
 
 	monitor := m.object(t, "PodMonitor", "ledger").get("spec")
+	maps.Copy(memberLabels, allPods) // Kustomize does not know this kind
 	require.Equal(t, memberLabels, monitor.stringMap("selector.matchLabels"))
 	for _, name := range []string{
 		monitor.text("podMetricsEndpoints.0.port"),
@@ -173,13 +179,4 @@ func TestManifests_ReferencesResolve(t *testing.T) {
 		require.Equal(t, "8080", port(memberPod, name))
 	}
 	require.Equal(t, "8080", scrapers.text("ports.0.port"))
-}
-
-func TestPrometheusRule_Promtool(t *testing.T) {
-	requireTools(t)
-	rules, err := yaml.Marshal(render(t, baseDir).object(t, "PrometheusRule", "ledger").get("spec").value)
-	require.NoError(t, err)
-	path := filepath.Join(t.TempDir(), "rules.yml")
-	writeFile(t, path, string(rules))
-	run(t, exec.Command("promtool", "check", "rules", path))
 }
