@@ -13,13 +13,15 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/objectfence"
 )
+
+// maxStateBytes limits a state, which is held in memory.
+const maxStateBytes = 64 << 20
 
 // backend serves one state for each URL path.
 type backend struct {
 	locks  *coordinator.Coordinator
-	states *objectfence.Guard
+	states *states
 	hold   time.Duration
 }
 
@@ -29,7 +31,7 @@ type lockedError string
 func (e lockedError) Error() string { return string(e) }
 
 func (b *backend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	r.Body = http.MaxBytesReader(w, r.Body, objectfence.MaxObjectBytes)
+	r.Body = http.MaxBytesReader(w, r.Body, maxStateBytes)
 	state, err := b.serve(r)
 	switch {
 	case err == nil:
@@ -52,8 +54,7 @@ func (b *backend) serve(r *http.Request) (state []byte, _ error) {
 	key := "tofu" + r.URL.Path
 	switch r.Method {
 	case http.MethodGet:
-		content, err := b.states.Current(ctx, key)
-		return content.Body, err // an empty body means that there is no state yet
+		return b.states.get(ctx, key) // an empty body means that there is no state yet
 	case http.MethodPost:
 		return nil, b.write(ctx, key, r.URL.Query().Get("ID"), r.Body)
 	case "LOCK", "UNLOCK":
@@ -92,7 +93,7 @@ func (b *backend) lock(ctx context.Context, key, id, body string) error {
 
 	// The previous run's write may have passed its lock check and still be in progress. Unless
 	// the fence rises now, that write could replace the state after this run has read it.
-	if err := b.states.Accept(ctx, token.Write{Resource: key, Token: lease.Token()}); err != nil {
+	if err := b.states.guard.Accept(ctx, token.Write{Resource: key, Token: lease.Token()}); err != nil {
 		return err
 	}
 	_, err = lease.Detach(ctx, b.hold, coordinator.WithSecret(id))
@@ -104,8 +105,11 @@ func (b *backend) write(ctx context.Context, key, id string, state io.Reader) er
 	if err != nil {
 		return err
 	}
-	_, err = b.states.Put(ctx, token.Write{Resource: key, Token: fence}, state)
-	return err
+	body, err := io.ReadAll(state)
+	if err != nil {
+		return err
+	}
+	return b.states.put(ctx, key, fence, body)
 }
 
 func (b *backend) unlock(ctx context.Context, key, id string) error {

@@ -4,6 +4,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -12,18 +13,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/token/objectfence"
 )
 
 func TestBackend_LockOutlivesReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store, err := objectfence.OpenFileStore(t.TempDir())
+		store, err := openStates(t.Context(), filepath.Join(t.TempDir(), "states.db"))
 		require.NoError(t, err)
-		guard, err := objectfence.New(objectfence.Config{Store: store})
-		require.NoError(t, err)
+		defer store.db.Close()
 		cluster := locktest.New(t, 1)
 		first := cluster.AddClientAs("tofu")
-		b := &backend{first.Coordinator(), guard, time.Minute}
+		b := &backend{first.Coordinator(), store, time.Minute}
 		send := func(method, url, body string, want int) string {
 			t.Helper()
 			w := httptest.NewRecorder()
@@ -33,6 +32,7 @@ func TestBackend_LockOutlivesReplica(t *testing.T) {
 		}
 		const alice, bob = `{"ID":"a"}`, `{"ID":"b"}`
 		send("LOCK", "/s", alice, http.StatusOK)
+		require.Empty(t, send("GET", "/s", "", http.StatusOK))
 		first.Kill()
 		b.locks = cluster.AddClientAs("tofu").Coordinator()
 		time.Sleep(b.hold - time.Second)

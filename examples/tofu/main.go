@@ -10,25 +10,22 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/token/objectfence"
 )
 
 func main() {
 	listen := flag.String("listen", "127.0.0.1:8080", "HTTP address")
-	dir := flag.String("dir", "states", "existing directory that all replicas share")
+	file := flag.String("db", "states.db", "SQLite database that all replicas share")
 	hold := flag.Duration("hold", time.Hour, "how long a lock lasts after it was taken or last used for a write")
 	flag.Parse()
 
-	store, err := objectfence.OpenFileStore(*dir)
-	check(err)
-	guard, err := objectfence.New(objectfence.Config{Store: store})
+	store, err := openStates(context.Background(), *file)
 	check(err)
 	cfg, err := coordinator.ClientConfigFromEnv()
 	check(err)
 	client, err := coordinator.Connect(context.Background(), cfg)
 	check(err)
 
-	server := http.Server{Addr: *listen, Handler: &backend{client, guard, *hold}, ReadTimeout: time.Minute}
+	server := http.Server{Addr: *listen, Handler: &backend{client, store, *hold}, ReadTimeout: time.Minute}
 	check(server.ListenAndServe())
 }
 

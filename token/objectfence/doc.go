@@ -10,8 +10,7 @@
 // [Guard.Do] and [Guard.Current] hold the content in memory. [Guard.Put] and
 // [Guard.Open] stream content of any size.
 //
-// [FileStore] keeps objects in a local directory, and the module
-// [github.com/palisade-go/palisade/token/objectfence/s3store] keeps them in S3.
+// The module [github.com/palisade-go/palisade/token/objectfence/s3store] keeps objects in S3.
 // Other backends implement [Store].
 //
 // Reads verify the size and SHA-256 hash of each version. If the response to a

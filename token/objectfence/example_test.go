@@ -14,15 +14,7 @@ import (
 
 // The guard rejects a stale holder and deduplicates a repeated operation.
 func Example() {
-	dir, err := os.MkdirTemp("", "objects")
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer os.RemoveAll(dir)
-	store, err := objectfence.OpenFileStore(dir)
-	if err != nil {
-		log.Fatal(err)
-	}
+	store := newTestStore() // in a real program, from s3store.New
 	guard, err := objectfence.New(objectfence.Config{Store: store})
 	if err != nil {
 		log.Fatal(err)
@@ -54,15 +46,7 @@ func Example() {
 // Stream three versions, delete the old ones and read the last.
 func ExampleGuard_Put() {
 	ctx := context.Background()
-	dir, err := os.MkdirTemp("", "objects")
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer os.RemoveAll(dir)
-	store, err := objectfence.OpenFileStore(dir)
-	if err != nil {
-		log.Fatal(err)
-	}
+	store := newTestStore() // in a real program, from s3store.New
 	guard, err := objectfence.New(objectfence.Config{Store: store})
 	if err != nil {
 		log.Fatal(err)

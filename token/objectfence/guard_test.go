@@ -11,43 +11,20 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/internal/osutil"
-	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/fencetest"
 )
 
 func TestGuard_Conformance(t *testing.T) {
-	run := func(t *testing.T, steps int, open func(t *testing.T) (reopen func() Store)) {
-		guard := func(t *testing.T, reopen func() Store) fencetest.Guard {
-			g, err := New(Config{Store: reopen(), MaxIdempotencyKeys: IdempotencyKeysLimit})
-			require.NoError(t, err)
-			return listGuard{g, reopen}
-		}
-		fencetest.Run(t, fencetest.Options{
-			Steps:  steps,
-			Reopen: func(t *testing.T, g fencetest.Guard) fencetest.Guard { return guard(t, g.(listGuard).reopen) },
-		}, func(t *testing.T) fencetest.Guard { return guard(t, open(t)) })
+	open := func(t *testing.T, store Store) fencetest.Guard {
+		g, err := New(Config{Store: store, MaxIdempotencyKeys: IdempotencyKeysLimit})
+		require.NoError(t, err)
+		return listGuard{g, store}
 	}
-	t.Run("memory", func(t *testing.T) {
-		run(t, fencetest.MinSteps, func(*testing.T) func() Store {
-			store := newMemStore()
-			return func() Store { return store }
-		})
-	})
-	t.Run("file", func(t *testing.T) {
-		testutil.Nightly(t)
-		run(t, fencetest.MinSteps, func(t *testing.T) func() Store {
-			dir := t.TempDir()
-			// Skip syncs for speed. TestFileStore_PowerLossAtEveryStep covers durability.
-			t.Cleanup(osutil.DisableSync(dir))
-			return func() Store {
-				store, err := OpenFileStore(dir)
-				require.NoError(t, err)
-				return store
-			}
-		})
-	})
+	fencetest.Run(t, fencetest.Options{
+		Steps:  fencetest.MinSteps,
+		Reopen: func(t *testing.T, g fencetest.Guard) fencetest.Guard { return open(t, g.(listGuard).store) },
+	}, func(t *testing.T) fencetest.Guard { return open(t, newMemStore()) })
 }
 
 func TestNew_InvalidConfig(t *testing.T) {

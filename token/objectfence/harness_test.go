@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strconv"
 	"strings"
 	"sync"
@@ -21,11 +20,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if os.Getenv(childEnv) != "" {
-		os.Exit(child(os.Getenv(childEnv)))
-	}
 	testutil.ReduceGC()
-	testutil.UseMemoryTempDir()
 	goleak.VerifyTestMain(m)
 }
 
@@ -60,7 +55,7 @@ func contentOf(t *testing.T, g *Guard, resource string) string {
 // listGuard implements fencetest.Guard with one entry per line.
 type listGuard struct {
 	*Guard
-	reopen func() Store
+	store Store
 }
 
 func (g listGuard) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {

@@ -57,7 +57,7 @@ type Object struct {
 // implementation.
 //
 // The guard accesses pointers with Get and PutIf, and versions with Open and
-// Upload. A missing bucket or directory is an error other than [ErrNotFound].
+// Upload. A missing bucket is an error other than [ErrNotFound].
 type Store interface {
 	// Get returns a complete, durable object that is at least as new as the last
 	// successful PutIf. Its errors include ErrNotFound, ErrTooLarge, and

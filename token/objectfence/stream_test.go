@@ -1,8 +1,12 @@
 package objectfence
 
 import (
+	"context"
+	"errors"
 	"io"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
@@ -89,11 +93,28 @@ func TestPut_ConcurrentOperations(t *testing.T) {
 	}
 }
 
+// largeStore keeps its only version in a file, so that it needs no memory.
+type largeStore struct {
+	Store
+	file string
+}
+
+func (s *largeStore) Upload(_ context.Context, _ Name, body io.Reader) error {
+	file, err := os.Create(s.file)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(file, body)
+	return errors.Join(err, file.Close())
+}
+
+func (s *largeStore) Open(context.Context, Name) (io.ReadCloser, error) { return os.Open(s.file) }
+
 func TestPut_LargeContent(t *testing.T) {
 	testutil.Integration(t)
 	const size = 2*MaxObjectBytes + 1
 	ctx := t.Context()
-	g := newGuard(t, openFiles(t, t.TempDir()))
+	g := newGuard(t, &largeStore{Store: newMemStore(), file: filepath.Join(t.TempDir(), "version")})
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	_, err := g.Put(ctx, token.Write{Resource: "r", Token: 5}, io.LimitReader(rand.NewChaCha8([32]byte{}), size))
