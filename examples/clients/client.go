@@ -9,8 +9,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/examples/internal/document"
-	"github.com/palisade-go/palisade/examples/internal/runner"
+	"github.com/palisade-go/palisade/examples/runner"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
 )
@@ -72,8 +71,8 @@ func writeShards(ctx context.Context, dir string, leases []*coordinator.Lease) e
 		if err := lease.EnsureRemaining(ctx, ttl/2); err != nil {
 			return err
 		}
-		doc := document.Document{Token: lease.Token(), Text: "processed"}
-		if err := document.Write(filepath.Join(dir, lease.Key()), doc); err != nil {
+		doc := document{Token: lease.Token(), Text: "processed"}
+		if err := writeDocument(filepath.Join(dir, lease.Key()), doc); err != nil {
 			return err
 		}
 	}

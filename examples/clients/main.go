@@ -16,8 +16,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/palisade-go/palisade/examples/internal/document"
-	"github.com/palisade-go/palisade/examples/internal/runner"
+	"github.com/palisade-go/palisade/examples/runner"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport/certs"
 )
@@ -78,7 +77,7 @@ func demo(ctx context.Context, out io.Writer) error {
 
 	c.Heading("A client crashes, and another takes over its shard when the lease expires")
 	shard := filepath.Join(c.Dir, "shard-1")
-	lastWrite, err := document.Read(shard)
+	lastWrite, err := readDocument(shard)
 	c.Do(func() error { return err })
 	c.Kill(victim)
 	c.Send(survivors[0], "acquire shard-1", "acquired")
@@ -86,7 +85,7 @@ func demo(ctx context.Context, out io.Writer) error {
 
 	c.Heading("A delayed write from the crashed client arrives")
 	c.Do(func() error {
-		err := document.Write(shard, lastWrite)
+		err := writeDocument(shard, lastWrite)
 		if !errors.Is(err, token.ErrStale) {
 			return errors.Join(errors.New("the write was not rejected as stale"), err)
 		}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/examples/internal/runner"
+	"github.com/palisade-go/palisade/examples/runner"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
 )

@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/examples/internal/runner"
+	"github.com/palisade-go/palisade/examples/runner"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/sqlfence"
 	"github.com/palisade-go/palisade/transport"

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/examples/internal/runner"
+	"github.com/palisade-go/palisade/examples/runner"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 

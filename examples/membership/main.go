@@ -16,7 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/examples/internal/runner"
+	"github.com/palisade-go/palisade/examples/runner"
 	"github.com/palisade-go/palisade/transport"
 )
 

@@ -11,8 +11,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/internal/keymutex"
 )
 
 // Default values for [Config].
@@ -165,7 +165,7 @@ func (c Config) check() error {
 type Guard struct {
 	store   Store
 	cfg     Config
-	locks   keymutex.Map
+	locks   guard.KeyMutex
 	running chan struct{} // semaphore for Config.MaxRequests
 	budget  budget
 }
@@ -184,7 +184,7 @@ func New(store Store, cfg Config) (*Guard, error) {
 	return &Guard{
 		store:   store,
 		cfg:     cfg,
-		locks:   keymutex.Map{MaxWaiters: cfg.MaxWaiters},
+		locks:   guard.KeyMutex{MaxWaiters: cfg.MaxWaiters},
 		running: make(chan struct{}, cfg.MaxRequests),
 		budget:  budget{limit: cfg.budgetBytes()},
 	}, nil

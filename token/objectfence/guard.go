@@ -8,9 +8,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/internal/keymutex"
-	"github.com/palisade-go/palisade/token/internal/validate"
 )
 
 const (
@@ -41,7 +40,7 @@ type Guard struct {
 	maxKeys int
 	// locks keeps writers in this process from racing and uploading versions that
 	// are never used. Correctness does not depend on it.
-	locks keymutex.Map
+	locks guard.KeyMutex
 }
 
 // Content is the current state of a resource.
@@ -133,7 +132,7 @@ func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
 // none. It costs one Get. Errors wrap [token.ErrInvalid], [ErrCorrupt],
 // [ErrFormat] or a store error.
 func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
-	if err := validate.Resource(resource); err != nil {
+	if err := guard.ValidateResource(resource); err != nil {
 		return 0, err
 	}
 	cur, err := g.read(ctx, resource)
@@ -147,7 +146,7 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 func (g *Guard) Receipt(
 	ctx context.Context, resource string, key token.IdempotencyKey,
 ) (receipt token.Receipt, found bool, err error) {
-	if err := validate.IdempotencyKey(resource, key); err != nil {
+	if err := guard.ValidateIdempotencyKey(resource, key); err != nil {
 		return token.Receipt{}, false, err
 	}
 	cur, err := g.read(ctx, resource)
@@ -176,7 +175,7 @@ func (g *Guard) Current(ctx context.Context, resource string) (content Content, 
 // withCurrent calls load with the current pointer, and again with a newer pointer
 // whenever load returns ErrNotFound.
 func (g *Guard) withCurrent(ctx context.Context, resource string, load func(cur state) error) error {
-	if err := validate.Resource(resource); err != nil {
+	if err := guard.ValidateResource(resource); err != nil {
 		return err
 	}
 	cur, err := g.read(ctx, resource)
@@ -369,7 +368,7 @@ func cloneValue(value []byte) []byte { return append([]byte(nil), value...) }
 // and one Get. If there is anything to delete, it adds one PutIf, and one Remove
 // per version.
 func (g *Guard) DeleteUnreferenced(ctx context.Context, resource string) (deleted int, err error) {
-	if err := validate.Resource(resource); err != nil {
+	if err := guard.ValidateResource(resource); err != nil {
 		return 0, err
 	}
 	// List before reading the pointer. In the other order, a writer could upload and

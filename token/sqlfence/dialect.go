@@ -9,8 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 // Dialect selects the type of database. The zero value is invalid.
@@ -143,7 +143,7 @@ WHERE at < clock_timestamp() - $1::bigint * interval '1 millisecond' ORDER BY at
 }
 
 func (p postgres) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (found fence, err error) {
-	found.highest, found.transaction, err = fencerow.LockPostgres(ctx, tx.QueryRowContext, w, p.idleTimeout)
+	found.highest, found.transaction, err = guard.LockPostgres(ctx, tx.QueryRowContext, w, p.idleTimeout)
 	return found, err
 }
 
@@ -154,7 +154,7 @@ func (p postgres) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (fou
 // receipt. Because the row was updated, PostgreSQL fails the second with SQLSTATE
 // 40001, and it retries with a new snapshot.
 func (postgres) raise(ctx context.Context, tx *sql.Tx, w token.Write, held fence) error {
-	result, err := tx.ExecContext(ctx, fencerow.PostgresRaise, w.Resource, int64(w.Token), held.transaction)
+	result, err := tx.ExecContext(ctx, guard.PostgresRaise, w.Resource, int64(w.Token), held.transaction)
 	if err != nil {
 		return fmt.Errorf("sqlfence: raise fence: %w", wrapTxDone(err))
 	}
@@ -239,7 +239,7 @@ func (sqlite) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (fence, 
 		if err := tx.QueryRowContext(ctx, sqliteRead, w.Resource).Scan(&column); err != nil {
 			return found, fmt.Errorf("sqlfence: read fence: %w", err)
 		}
-		found.highest, err = fencerow.ReadToken("fence", w.Resource, column)
+		found.highest, err = guard.ReadToken("fence", w.Resource, column)
 		if err != nil {
 			return found, err
 		}

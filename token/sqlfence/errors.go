@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"reflect"
 
-	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
+	"github.com/palisade-go/palisade/internal/guard"
 )
 
 var (
@@ -15,7 +15,7 @@ var (
 	ErrContended = errors.New("sqlfence: contended")
 	// ErrCorrupt reports an invalid token in the guard's tables. Nothing was
 	// written.
-	ErrCorrupt = fencerow.ErrCorrupt
+	ErrCorrupt = guard.ErrCorrupt
 	// ErrTxDone reports that the write function ended the guard's transaction, or
 	// ignored an error that ended it. The guard did not raise the fence or record a
 	// receipt, but anything the function committed remains. From [Fence], it reports

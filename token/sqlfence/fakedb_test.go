@@ -9,7 +9,7 @@ import (
 	"maps"
 	"testing"
 
-	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
+	"github.com/palisade-go/palisade/internal/guard"
 )
 
 // fakeDB is a driver that simulates the guard's PostgreSQL statements for one
@@ -129,18 +129,18 @@ func (c fakeConn) run(statement string, args []driver.NamedValue) (result rows, 
 			s = c.f.open
 		}
 		switch statement {
-		case fencerow.PostgresLock:
+		case guard.PostgresLock:
 			if found, ok := s.fences[arg(1).(string)]; ok {
 				c.f.limit = arg(0)
 				result.values = []driver.Value{found, c.f.txID, c.f.limit}
 			}
-		case fencerow.PostgresCreate:
+		case guard.PostgresCreate:
 			if _, ok := s.fences[arg(1).(string)]; !ok {
 				s.fences[arg(1).(string)] = arg(2)
 				c.f.limit = arg(0)
 				result.values = []driver.Value{c.f.txID, c.f.limit}
 			}
-		case fencerow.PostgresRaise:
+		case guard.PostgresRaise:
 			if c.f.open != nil && arg(2) == c.f.txID {
 				s.fences[arg(0).(string)] = arg(1)
 				result.changed = 1

@@ -5,8 +5,8 @@ import (
 	"database/sql"
 	"fmt"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 // Fence checks t against the fence of resource and raises the fence inside tx. If
@@ -40,7 +40,7 @@ func Fence(ctx context.Context, tx *sql.Tx, d Dialect, resource string, t token.
 		// Even if the rollback fails, database/sql refuses further use of tx.
 		_ = tx.Rollback()
 	}
-	return fencerow.WithContextError(ctx, fencerow.WithMigrateHint(err))
+	return guard.WithContextError(ctx, guard.WithMigrateHint(err))
 }
 
 func checkAndRaise(ctx context.Context, tx *sql.Tx, d Dialect, w token.Write) error {

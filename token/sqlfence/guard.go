@@ -9,9 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/internal/validate"
-	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 // DefaultMaxAttempts is the default for Config.MaxAttempts.
@@ -211,7 +210,7 @@ func (g *Guard) Read(
 	if fn == nil {
 		return fmt.Errorf("%w: nil function for resource %.64q", token.ErrInvalid, resource)
 	}
-	return fencerow.WithContextError(ctx, g.retry(ctx, func() error {
+	return guard.WithContextError(ctx, g.retry(ctx, func() error {
 		tx, err := g.db.BeginTx(ctx, &sql.TxOptions{Isolation: g.database.snapshotLevel(), ReadOnly: true})
 		if err != nil {
 			return fmt.Errorf("sqlfence: begin: %w", err)
@@ -232,7 +231,7 @@ func (g *Guard) Read(
 // none. It runs one query and does not lock the fence. Errors wrap
 // [token.ErrInvalid], [ErrCorrupt], [ErrContended] or a database error.
 func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
-	if err := validate.Resource(resource); err != nil {
+	if err := guard.ValidateResource(resource); err != nil {
 		return 0, err
 	}
 	var highest token.Token
@@ -240,7 +239,7 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 		highest, err = g.loadFence(ctx, g.db, resource)
 		return err
 	})
-	return highest, fencerow.WithContextError(ctx, err)
+	return highest, guard.WithContextError(ctx, err)
 }
 
 // loadFence reads the fence without locking it. It returns zero if there is none.
@@ -253,7 +252,7 @@ func (g *Guard) loadFence(ctx context.Context, q querier, resource string) (toke
 	if err != nil {
 		return 0, fmt.Errorf("sqlfence: read fence: %w", err)
 	}
-	return fencerow.ReadToken("fence", resource, column)
+	return guard.ReadToken("fence", resource, column)
 }
 
 // Receipt returns the stored receipt for key, with Replayed set, and reports
@@ -263,7 +262,7 @@ func (g *Guard) loadFence(ctx context.Context, q querier, resource string) (toke
 func (g *Guard) Receipt(
 	ctx context.Context, resource string, key token.IdempotencyKey,
 ) (receipt token.Receipt, found bool, err error) {
-	if err := validate.IdempotencyKey(resource, key); err != nil {
+	if err := guard.ValidateIdempotencyKey(resource, key); err != nil {
 		return token.Receipt{}, false, err
 	}
 	w := token.Write{Resource: resource, IdempotencyKey: key}
@@ -272,7 +271,7 @@ func (g *Guard) Receipt(
 		receipt, found, err = g.loadReceipt(ctx, g.db, w)
 		return err
 	})
-	return receipt, found, fencerow.WithContextError(ctx, err)
+	return receipt, found, guard.WithContextError(ctx, err)
 }
 
 func (g *Guard) do(
@@ -337,7 +336,7 @@ func (g *Guard) raiseIfHigher(ctx context.Context, tx *sql.Tx, w token.Write, he
 
 // runTx runs work in a transaction and retries on conflicts.
 func (g *Guard) runTx(ctx context.Context, work func(*sql.Tx) (commit bool, err error)) error {
-	return fencerow.WithContextError(ctx, g.retry(ctx, func() error { return g.transaction(ctx, work) }))
+	return guard.WithContextError(ctx, g.retry(ctx, func() error { return g.transaction(ctx, work) }))
 }
 
 // MaxValueBytes is the maximum length of the value returned by a write function.
@@ -358,7 +357,7 @@ func (g *Guard) loadReceipt(ctx context.Context, q querier, w token.Write) (rece
 	if err != nil {
 		return token.Receipt{}, false, fmt.Errorf("sqlfence: read receipt: %w", err)
 	}
-	t, err := fencerow.ReadToken(fmt.Sprintf("operation %q", w.IdempotencyKey), w.Resource, column)
+	t, err := guard.ReadToken(fmt.Sprintf("operation %q", w.IdempotencyKey), w.Resource, column)
 	if err != nil {
 		return token.Receipt{}, false, err
 	}
@@ -424,7 +423,7 @@ func (g *Guard) Prune(ctx context.Context, age time.Duration) (int64, error) {
 			return nil
 		})
 		if err != nil {
-			return deleted, fencerow.WithContextError(ctx, err)
+			return deleted, guard.WithContextError(ctx, err)
 		}
 		deleted += rows
 		if rows < MaxPruneRows {

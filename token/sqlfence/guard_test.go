@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -228,7 +228,7 @@ func TestGuard_NoOpDoesNotCommit(t *testing.T) {
 	_, err := g.Do(ctx, write(5, "export"), writes("text", ""))
 	require.NoError(t, err)
 	f.before = func(statement string) error {
-		if statement == fencerow.PostgresRaise || statement == commit {
+		if statement == guard.PostgresRaise || statement == commit {
 			return errors.New("unexpected statement: " + statement)
 		}
 		return nil

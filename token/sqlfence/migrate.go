@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
+	"github.com/palisade-go/palisade/internal/guard"
 )
 
 // SchemaVersion is the schema version that this package uses.
@@ -41,7 +41,7 @@ func Migrate(ctx context.Context, db *sql.DB, d Dialect) error {
 		return err
 	})
 	if err != nil || found == SchemaVersion {
-		return fencerow.WithContextError(ctx, err)
+		return guard.WithContextError(ctx, err)
 	}
 	return g.runTx(ctx, func(tx *sql.Tx) (commit bool, err error) {
 		if lock := g.queries.lockMigrations; lock != "" {

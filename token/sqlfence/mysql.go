@@ -8,8 +8,8 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 type mysql struct{}
@@ -57,7 +57,7 @@ func (mysql) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (found fe
 	if err := tx.QueryRowContext(ctx, mysqlLock, w.Resource).Scan(&column, &revision); err != nil {
 		return found, fmt.Errorf("sqlfence: read fence: %w", err)
 	}
-	found.highest, err = fencerow.ReadToken("fence", w.Resource, column)
+	found.highest, err = guard.ReadToken("fence", w.Resource, column)
 	if err != nil {
 		return found, err
 	}

@@ -8,8 +8,8 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 // transaction runs work once and commits if work requests it. Otherwise it rolls
@@ -77,7 +77,7 @@ func (g *Guard) retry(ctx context.Context, attempt func() error) error {
 		err := attempt()
 		switch {
 		case err == nil || !g.database.retryable(err):
-			return fencerow.WithMigrateHint(err)
+			return guard.WithMigrateHint(err)
 		case n >= g.maxAttempts:
 			return fmt.Errorf("%w after %d attempts: %w", ErrContended, n, err)
 		}

@@ -12,8 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 // stateError imitates a PostgreSQL driver error.
@@ -229,7 +229,7 @@ func TestDialect_NotCommitted(t *testing.T) {
 
 func TestRetry(t *testing.T) {
 	t.Run("conflict at any statement", func(t *testing.T) {
-		for _, statement := range []string{begin, fencerow.PostgresLock, postgresQueries.loadReceipt, userWrites, fencerow.PostgresRaise, commit} {
+		for _, statement := range []string{begin, guard.PostgresLock, postgresQueries.loadReceipt, userWrites, guard.PostgresRaise, commit} {
 			f, g := fakeGuard(t, Config{})
 			conflicts, pauses := 0, []int(nil)
 			f.before = func(s string) error {
@@ -282,7 +282,7 @@ func TestRetry(t *testing.T) {
 		require.NoError(t, g.Accept(context.Background(), write(5, "")))
 		locks := 0
 		f.before = func(s string) error {
-			if s == fencerow.PostgresLock {
+			if s == guard.PostgresLock {
 				locks++
 			}
 			return nil

@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/sqlfence"
-	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 // Fence checks t against the fence of resource and raises the fence inside tx. It
@@ -39,21 +39,21 @@ func Fence(ctx context.Context, tx pgx.Tx, resource string, t token.Token) error
 	if errors.Is(err, pgx.ErrTxClosed) {
 		err = fmt.Errorf("%w: %w", sqlfence.ErrTxDone, err)
 	}
-	return fencerow.WithContextError(ctx, fencerow.WithMigrateHint(err))
+	return guard.WithContextError(ctx, guard.WithMigrateHint(err))
 }
 
 func checkAndRaise(ctx context.Context, tx pgx.Tx, w token.Write) error {
 	if err := w.Validate(); err != nil {
 		return err
 	}
-	highest, transaction, err := fencerow.LockPostgres(ctx, tx.QueryRow, w, sqlfence.DefaultIdleTimeout)
+	highest, transaction, err := guard.LockPostgres(ctx, tx.QueryRow, w, sqlfence.DefaultIdleTimeout)
 	if err != nil {
 		return err
 	}
 	if err := w.CheckFence(highest); err != nil {
 		return err
 	}
-	tag, err := tx.Exec(ctx, fencerow.PostgresRaise, w.Resource, int64(w.Token), transaction)
+	tag, err := tx.Exec(ctx, guard.PostgresRaise, w.Resource, int64(w.Token), transaction)
 	if err != nil {
 		return fmt.Errorf("sqlfence: raise fence: %w", err)
 	}

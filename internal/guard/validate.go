@@ -1,5 +1,4 @@
-// Package validate checks the arguments of guard methods that take no token.
-package validate
+package guard
 
 import (
 	"fmt"
@@ -7,13 +6,13 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Resource returns token.ErrInvalid if the resource name is invalid.
-func Resource(resource string) error {
+// ValidateResource returns token.ErrInvalid if the resource name is invalid.
+func ValidateResource(resource string) error {
 	return token.Write{Resource: resource, Token: 1}.Validate()
 }
 
-// IdempotencyKey returns token.ErrInvalid if resource or key is invalid or empty.
-func IdempotencyKey(resource string, key token.IdempotencyKey) error {
+// ValidateIdempotencyKey returns token.ErrInvalid if resource or key is invalid or empty.
+func ValidateIdempotencyKey(resource string, key token.IdempotencyKey) error {
 	if err := (token.Write{Resource: resource, Token: 1, IdempotencyKey: key}).Validate(); err != nil {
 		return err
 	}

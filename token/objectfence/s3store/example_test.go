@@ -1,11 +1,7 @@
-// Example streams standard input to S3 in a fenced write, deletes the old versions
-// and copies the content to standard output. It reads the region, credentials and
-// endpoint from the standard AWS configuration.
-package main
+package s3store_test
 
 import (
 	"context"
-	"flag"
 	"io"
 	"log"
 	"os"
@@ -18,16 +14,16 @@ import (
 	"github.com/palisade-go/palisade/token/objectfence/s3store"
 )
 
-func main() {
-	bucket := flag.String("bucket", "", "name of an existing bucket")
-	fence := flag.Uint64("token", 1, "fencing token; a real program uses lease.Token()")
-	flag.Parse()
-	if err := run(context.Background(), *bucket, token.Token(*fence)); err != nil {
+// Stream standard input to S3 in a fenced write, delete the old versions and copy the content to
+// standard output. The region, credentials and endpoint come from the standard AWS configuration.
+func Example() {
+	// In a real program, the token comes from lease.Token().
+	if err := replaceReport(context.Background(), "my-bucket", 33); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(ctx context.Context, bucket string, fence token.Token) error {
+func replaceReport(ctx context.Context, bucket string, fence token.Token) error {
 	cfg, err := config.LoadDefaultConfig(ctx)
 	if err != nil {
 		return err

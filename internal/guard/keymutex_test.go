@@ -1,4 +1,4 @@
-package keymutex
+package guard
 
 import (
 	"context"
@@ -18,7 +18,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestLock_MutualExclusion(t *testing.T) {
-	var m Map
+	var m KeyMutex
 	var wg sync.WaitGroup
 	count := 0
 	for range 500 {
@@ -41,7 +41,7 @@ func TestLock_MutualExclusion(t *testing.T) {
 
 func TestLock_Waiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := Map{MaxWaiters: 1}
+		m := KeyMutex{MaxWaiters: 1}
 		unlockA, err := m.Lock(t.Context(), "a")
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -67,7 +67,7 @@ func TestLock_Waiters(t *testing.T) {
 }
 
 func TestLock_CanceledContextOnFreeKey(t *testing.T) {
-	var m Map
+	var m KeyMutex
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 200 { // select picks at random

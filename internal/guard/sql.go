@@ -1,6 +1,4 @@
-// Package fencerow holds the statements and error handling that sqlfence and
-// pgxfence share.
-package fencerow
+package guard
 
 import (
 	"context"

@@ -1,5 +1,4 @@
-// Package keymutex provides a context-aware mutex per string key.
-package keymutex
+package guard
 
 import (
 	"context"
@@ -10,9 +9,9 @@ import (
 // ErrTooManyWaiters is returned by Lock when a key already has MaxWaiters waiters.
 var ErrTooManyWaiters = errors.New("too many waiters")
 
-// Map holds one mutex per key. Idle keys use no memory. The zero value is ready
+// KeyMutex holds one context-aware mutex per key. Idle keys use no memory. The zero value is ready
 // to use.
-type Map struct {
+type KeyMutex struct {
 	// MaxWaiters limits the callers waiting for one key, excluding the holder.
 	// Zero means no limit. It must not change after first use.
 	MaxWaiters int
@@ -23,13 +22,13 @@ type Map struct {
 
 type entry struct {
 	sem  chan struct{} // holds one element while the key is locked
-	refs int           // holder plus waiters; guarded by Map.mu
+	refs int           // holder plus waiters; guarded by KeyMutex.mu
 }
 
 // Lock blocks until it has locked key and returns an unlock function, which must
 // be called exactly once. If ctx is done, Lock returns ctx.Err(), even if the key
 // is free.
-func (m *Map) Lock(ctx context.Context, key string) (unlock func(), err error) {
+func (m *KeyMutex) Lock(ctx context.Context, key string) (unlock func(), err error) {
 	e, err := m.ref(key)
 	if err != nil {
 		return nil, err
@@ -53,7 +52,7 @@ func (m *Map) Lock(ctx context.Context, key string) (unlock func(), err error) {
 }
 
 // Callers returns the number of callers that hold or wait for key.
-func (m *Map) Callers(key string) int {
+func (m *KeyMutex) Callers(key string) int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if e := m.entries[key]; e != nil {
@@ -62,7 +61,7 @@ func (m *Map) Callers(key string) int {
 	return 0
 }
 
-func (m *Map) ref(key string) (*entry, error) {
+func (m *KeyMutex) ref(key string) (*entry, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.entries == nil {
@@ -80,7 +79,7 @@ func (m *Map) ref(key string) (*entry, error) {
 	return e, nil
 }
 
-func (m *Map) unref(key string, e *entry) {
+func (m *KeyMutex) unref(key string, e *entry) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	e.refs--

@@ -1,9 +1,10 @@
-// Package examples tests the examples that run only in the integration tier.
+package runner_test
+
+// This file tests the examples that run only in the integration tier.
 //
 // The tests call go run. If each were in its example's package, the default tier would
 // link two test binaries with Dragonboat and Pebble, only to skip their tests. The
 // test cache does not see the files that go run reads, so pass -count=1.
-package examples
 
 import (
 	"io"
@@ -42,7 +43,7 @@ func run(t *testing.T, dir string) string {
 func TestClients(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	out := run(t, "./clients")
+	out := run(t, "../clients")
 	require.Contains(t, out, "client 2: acquired")
 	require.Contains(t, out, "19 clients still hold their leases")
 	require.Contains(t, out, "rejected:")
@@ -51,7 +52,7 @@ func TestClients(t *testing.T) {
 func TestMembership(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	out := run(t, "./membership")
+	out := run(t, "../membership")
 	require.Contains(t, out, "started new-1: members [old-1 old-2 old-3], spares [new-1], lock held: true")
 	require.Contains(t, out, "stopped old-3: members [new-1 new-2 new-3], spares [], lock held: true")
 }

@@ -1,5 +1,4 @@
-// Package document stores text in a file that is protected by fencing tokens.
-package document
+package main
 
 import (
 	"encoding/json"
@@ -13,15 +12,15 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Document is the protected resource. It stores the token of the last write next
+// document is the protected resource. It stores the token of the last write next
 // to the data, so that both change atomically.
-type Document struct {
+type document struct {
 	Token token.Token
 	Text  string
 }
 
-// Read returns the file's document, or the zero Document if it does not exist.
-func Read(file string) (doc Document, err error) {
+// readDocument returns the file's document, or the zero document if it does not exist.
+func readDocument(file string) (doc document, err error) {
 	data, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return doc, nil
@@ -32,10 +31,10 @@ func Read(file string) (doc Document, err error) {
 	return doc, err
 }
 
-// Write replaces the file, or returns token.ErrStale if the file has a
+// writeDocument replaces the file, or returns token.ErrStale if the file has a
 // higher token. To survive power loss, it would also need to sync the file and its
 // directory.
-func Write(file string, doc Document) error {
+func writeDocument(file string, doc document) error {
 	// The file lock makes the check and the write atomic across processes.
 	lock := flock.New(file + ".lock")
 	if err := lock.Lock(); err != nil {
@@ -43,7 +42,7 @@ func Write(file string, doc Document) error {
 	}
 	defer lock.Close()
 
-	current, err := Read(file)
+	current, err := readDocument(file)
 	if err != nil {
 		return err
 	}
