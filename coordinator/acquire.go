@@ -462,7 +462,7 @@ func anyTentative(holders []statemachine.Holder) bool {
 func (g *group) waitRecalled(ctx context.Context, h statemachine.Holder) error {
 	key := protocol.Key{KeySummary: statemachine.KeySummary{Holders: []statemachine.Holder{h}}}
 	err := g.view.read(ctx, func(ctx context.Context) error {
-		_, err := g.route.Query(ctx, protocol.Query{Key: h.Key, Unchanged: key.Digest()})
+		_, err := g.route.Query(ctx, protocol.Query{Key: &protocol.KeyQuery{Key: h.Key, Unchanged: key.Digest()}})
 		return err
 	})
 	if err != nil {

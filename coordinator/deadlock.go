@@ -157,7 +157,7 @@ func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.
 		}
 		ctx, cancel := context.WithTimeout(ctx, deadlockReadElections*cl.group.c.electionTimeout())
 		defer cancel()
-		result, err := groups[id-1].route.Query(ctx, protocol.Query{Linearizable: true, WaitQueues: requests})
+		result, err := groups[id-1].route.Query(ctx, protocol.Query{Linearizable: true, WaitQueues: &protocol.WaitQueuesQuery{Requests: requests}})
 		return result.WaitQueues, err
 	}
 	self := statemachine.LeaseRef{Group: cl.group.id, Lease: queued.Lease}

@@ -235,7 +235,7 @@ func (c *Coordinator) changeDetached(ctx context.Context, op string, change prot
 		return err
 	}
 	// See protocol.DetachedChange.Outcome for why the lock is read first.
-	g, result, err := c.readKey(ctx, protocol.Query{Linearizable: true, Key: change.Key, Token: change.Token})
+	g, result, err := c.readKey(ctx, protocol.Query{Linearizable: true, Token: &protocol.TokenQuery{Key: change.Key, Token: change.Token}})
 	switch {
 	case err != nil:
 	case result.Found && !result.Delayed:

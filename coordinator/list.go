@@ -130,10 +130,7 @@ func (l lister) readFirstPages(ctx context.Context, cursors []*listCursor) error
 
 // readPage reads the next page into c, which must be empty. Each page has its own response timeout.
 func (l lister) readPage(ctx context.Context, c *listCursor, limit int) error {
-	q := protocol.Query{
-		MaxWaiters: l.options.maxWaiters,
-		List:       &protocol.Range{Prefix: l.prefix, After: c.after, Limit: limit},
-	}
+	q := protocol.Query{List: &protocol.ListQuery{Prefix: l.prefix, After: c.after, Limit: limit, MaxWaiters: l.options.maxWaiters}}
 	// Only a group's first page needs a quorum: any later state also reflects what was committed
 	// before the loop began. But the route may fail over to a replica that is behind, where a key
 	// that has long been in use does not exist yet. MinIndex makes that replica catch up first.

@@ -32,7 +32,7 @@ func (c *Coordinator) applyPolicy(ctx context.Context, r *request) error {
 	// An administrator may just have granted the right, and the new policy may be on its way here.
 	var result protocol.Result
 	err = r.view.read(ctx, func(ctx context.Context) (err error) {
-		result, err = g.route.QueryStale(ctx, protocol.Query{Policy: true})
+		result, err = g.route.QueryStale(ctx, protocol.Query{Policy: &protocol.PolicyQuery{}})
 		return err
 	})
 	if err != nil {

@@ -251,7 +251,7 @@ func (c *Coordinator) Inspect(ctx context.Context, key string, opts ...ReadOptio
 	if err := checkQuery(ctx, "Inspect", key, p); err != nil {
 		return KeyInfo{}, err
 	}
-	g, result, err := c.readKey(ctx, protocol.Query{Linearizable: !o.stale, Key: key, MaxWaiters: o.maxWaiters})
+	g, result, err := c.readKey(ctx, protocol.Query{Linearizable: !o.stale, Key: &protocol.KeyQuery{Key: key, MaxWaiters: o.maxWaiters}})
 	if err != nil {
 		return KeyInfo{}, &Error{"Inspect", truncate(key), OutcomeNotApplied, err}
 	}
@@ -295,9 +295,9 @@ func (c *Coordinator) watch(ctx context.Context, key string, yield func(KeyInfo,
 	)
 	for {
 		err := c.read(ctx, func(ctx context.Context, v *clusterView) error {
-			q := protocol.Query{Key: key, MinIndex: last.Index, Unchanged: digest}
+			q := protocol.Query{MinIndex: last.Index, Key: &protocol.KeyQuery{Key: key, Unchanged: digest}}
 			if v != view {
-				q = protocol.Query{Key: key, Linearizable: true}
+				q = protocol.Query{Linearizable: true, Key: &protocol.KeyQuery{Key: key}}
 			}
 			result, err := v.groupOf(key).route.Query(ctx, q)
 			if err == nil {
@@ -319,9 +319,10 @@ func (c *Coordinator) watch(ctx context.Context, key string, yield func(KeyInfo,
 	}
 }
 
-// readKey is like query for the group of q.Key, which it also returns.
+// readKey is like query for the group of q's only key, which it also returns.
 func (c *Coordinator) readKey(ctx context.Context, q protocol.Query) (g *group, result protocol.Result, err error) {
-	err = c.withGroupOf(ctx, q.Key, func(keyGroup *group) (err error) {
+	key, _ := q.SingleKey()
+	err = c.withGroupOf(ctx, key, func(keyGroup *group) (err error) {
 		g = keyGroup
 		result, err = g.query(ctx, q)
 		return err
@@ -421,7 +422,7 @@ func (c *Coordinator) lookupRequest(ctx context.Context, v *clusterView, key, id
 		return local, nil
 	}
 	g := v.groupOf(key)
-	result, err := g.route.Query(ctx, protocol.Query{Key: key, RequestID: id, Session: statemachine.SessionID(g.sessionID.Load())})
+	result, err := g.route.Query(ctx, protocol.Query{Request: &protocol.RequestQuery{Key: key, RequestID: id, Session: statemachine.SessionID(g.sessionID.Load())}})
 	switch {
 	case err != nil || !result.Found:
 		return local, err

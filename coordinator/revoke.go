@@ -52,7 +52,7 @@ func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, rea
 		return err
 	}
 	// Check first, because a retried command could not tell whether it had ended the request.
-	g, result, err := c.readKey(ctx, protocol.Query{Linearizable: true, Key: key, Token: t})
+	g, result, err := c.readKey(ctx, protocol.Query{Linearizable: true, Token: &protocol.TokenQuery{Key: key, Token: t}})
 	switch {
 	case err != nil:
 	case !result.Found:

@@ -7,19 +7,15 @@ package protocol
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -76,7 +72,7 @@ type Replicas interface {
 	// while the replicas are starting, or while the group's replica is applying entries.
 	Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink Sink) (cancel func())
 
-	// WaitKey blocks for as long as the key has this Key.Digest, like a query with Unchanged set,
+	// WaitKey blocks for as long as the key has this Key.Digest, like a KeyQuery with Unchanged set,
 	// but builds no result. Package relay uses it to wait first and read later.
 	WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error
 }
@@ -317,233 +313,11 @@ type LeaderInfo struct {
 	Term   uint64              `cbor:"2,keyasint,omitzero"`
 }
 
-// Query describes a read.
-type Query struct {
-	// Linearizable makes the read reflect every entry committed before it
-	// began. It requires a quorum.
-	Linearizable bool `cbor:"1,keyasint,omitzero"`
-	// MinIndex makes the read linearizable if the replica is behind this index.
-	MinIndex statemachine.Index `cbor:"2,keyasint,omitzero"`
-	// Key is the key to read.
-	Key string `cbor:"3,keyasint,omitzero"`
-	// MaxWaiters limits the length of each Key.Queue in the result, as does
-	// statemachine.MaxListedWaiters.
-	MaxWaiters int `cbor:"4,keyasint,omitzero"`
-	// RequestID, if set, selects the request for Key that Session made with this request ID,
-	// instead of the key itself.
-	RequestID string                 `cbor:"5,keyasint,omitzero"`
-	Session   statemachine.SessionID `cbor:"6,keyasint,omitzero"`
-	// Token, if set, selects the request or delay for Key that has this token.
-	Token token.Token `cbor:"7,keyasint,omitzero"`
-	// Unchanged, if set, makes the read wait for as long as the key has this Key.Digest. The
-	// result may still have that digest, for example if the change was undone meanwhile.
-	Unchanged uint64 `cbor:"8,keyasint,omitzero"`
-
-	// List, if set, selects a page of keys instead of Key.
-	List *Range `cbor:"9,keyasint,omitzero"`
-	// WaitQueues, if set, selects the queues of these requests instead of Key. Package deadlock
-	// builds the wait-for graph from them.
-	WaitQueues []statemachine.OwnedLease `cbor:"10,keyasint,omitzero"`
-
-	// Policy asks for Result.Policy. It has no effect together with List.
-	Policy bool `cbor:"12,keyasint,omitzero"`
-}
-
 // Limits on the batches of one session. A batch may exceed MaxBatchBytes by one command.
 const (
 	MaxInflightBatches = 64
 	MaxBatchBytes      = 256 << 10
 )
-
-// Limits on queries.
-const (
-	MaxWatches     = 4096 // concurrent queries of one process with Unchanged set
-	MaxPageItems   = 256  // Range.Limit
-	MaxPageHolders = 32   // holders of one key in a page; see statemachine.Machine.ShortKeySummary
-	MaxWaitQueues  = 4096 // length of Query.WaitQueues
-)
-
-// IndexOnly reports whether q reads only the applied index. The router's checks are such queries.
-func (q Query) IndexOnly() bool {
-	return q.Key == "" && q.List == nil && len(q.WaitQueues) == 0
-}
-
-// Valid reports whether q is within the limits.
-func (q Query) Valid() bool {
-	if q.List != nil && !q.List.valid() {
-		return false
-	}
-	return len(q.Key) <= statemachine.MaxKeyBytes && len(q.RequestID) <= statemachine.MaxRequestIDBytes && len(q.WaitQueues) <= MaxWaitQueues
-}
-
-// Range selects a page of the keys in use that have the prefix and are greater than After.
-type Range struct {
-	Prefix string `cbor:"1,keyasint,omitzero"`
-	After  string `cbor:"2,keyasint,omitzero"`
-	// Limit is the number of items at which the page ends; see Key.Items. A key is never split, so
-	// the last one can exceed the limit.
-	Limit int `cbor:"3,keyasint,omitzero"`
-}
-
-func (r Range) valid() bool {
-	return r.Limit >= 0 && r.Limit <= MaxPageItems && max(len(r.Prefix), len(r.After)) <= statemachine.MaxKeyBytes
-}
-
-// page returns the first keys of the range, and reports whether the range has more.
-func (r Range) page(m *statemachine.Machine, maxWaiters int) (keys []Key, more bool) {
-	next := r.After + "\x00" // the least string that is greater than After
-	items := 0
-	for name := range m.Keys(max(r.Prefix, next)) {
-		if !strings.HasPrefix(name, r.Prefix) {
-			break
-		}
-		if items >= r.Limit {
-			return keys, true
-		}
-		summary, _ := m.ShortKeySummary(name, MaxPageHolders, maxWaiters)
-		key := Key{KeySummary: summary}
-		if keys == nil {
-			keys = make([]Key, 0, r.Limit)
-		}
-		keys = append(keys, key)
-		items += key.Items()
-	}
-	return keys, false
-}
-
-// Result is the result of a Query.
-type Result struct {
-	// Index is the applied index of the state that was read.
-	Index statemachine.Index `cbor:"1,keyasint,omitzero"`
-	// Found reports whether the key is in use, or whether the request exists.
-	Found bool `cbor:"2,keyasint,omitzero"`
-	// Delayed reports that Query.Token is that of a delay.
-	Delayed bool `cbor:"8,keyasint,omitzero"`
-	// Detached reports that this delay is a detached lock.
-	Detached bool `cbor:"11,keyasint,omitzero"`
-	// Key is set by a key query.
-	Key Key `cbor:"3,keyasint,omitzero"`
-	// Position is the request's queue position, starting at 1, or 0 if the request
-	// is not queued.
-	Position int `cbor:"4,keyasint,omitzero"`
-
-	// Page is set by a List query, in key order. More reports whether the range continues
-	// after it.
-	Page []Key `cbor:"5,keyasint,omitzero"`
-	More bool  `cbor:"6,keyasint,omitzero"`
-
-	WaitQueues []statemachine.WaitQueue `cbor:"7,keyasint,omitzero"`
-
-	// Denied says why the reader's policy does not allow the query. No other field is set then, not
-	// even Index. It is no error, because asking again or asking another member would not help.
-	Denied string `cbor:"9,keyasint,omitzero"`
-	// Policy is the one that the member applies to the reader, or nil; see Query.Policy.
-	Policy *policy.Policy `cbor:"10,keyasint,omitzero"`
-}
-
-// AdminRequest is the argument of Reader.Admin. At most one of Change, Revoke, Detached, Raise and the Read fields is
-// set. If none is, the request asks for a description of the cluster, which is AdminResult.Status.
-type AdminRequest struct {
-	// Change is a change to commit to the catalog.
-	Change catalog.Change `cbor:"1,keyasint,omitzero"`
-	// Revoke is a revocation to commit. It needs a replica of the key's group.
-	Revoke *statemachine.Revoke `cbor:"2,keyasint,omitzero"`
-	// Detached is a change of a detached lock. It needs a replica of the key's group, but no admin certificate.
-	Detached *DetachedChange `cbor:"9,keyasint,omitzero"`
-	// Raise raises the token counter of a group. It needs a replica of that group.
-	Raise *TokenRaise `cbor:"8,keyasint,omitzero"`
-	// ReadUsage asks for AdminResult.Usage. It needs a replica and a quorum of its group.
-	ReadUsage *UsageRange `cbor:"5,keyasint,omitzero"`
-	// ReadConnections asks for AdminResult.Connections. Any member can answer.
-	ReadConnections bool `cbor:"6,keyasint,omitzero"`
-
-	// Stale makes the member describe its own copy of the catalog. Otherwise it needs a
-	// replica and a quorum of catalog.StorageGroup.
-	Stale bool `cbor:"3,keyasint,omitzero"`
-}
-
-// TokenRaise asks a group to give all later requests tokens above Counter; see admin.RaiseTokens.
-type TokenRaise struct {
-	Group   statemachine.GroupID `cbor:"1,keyasint,omitzero"`
-	Counter uint64               `cbor:"2,keyasint,omitzero"`
-	Force   bool                 `cbor:"3,keyasint,omitzero"`
-	By      string               `cbor:"4,keyasint,omitzero"` // the authenticated requester
-}
-
-// Check returns a *catalog.Error if no group would accept r.
-func (r TokenRaise) Check() error {
-	if r.Counter < 1 || r.Counter > statemachine.MaxRaiseCounter {
-		return catalog.ErrInvalid.Errorf("the token is %d: must be 1 to %d; a higher fence must be reset", r.Counter, statemachine.MaxRaiseCounter)
-	}
-	return nil
-}
-
-// AdminResult is the result of Reader.Admin. It has either Refused, or the field that the request
-// asks for. It is zero after a change or a revocation.
-type AdminResult struct {
-	Status      catalog.Status       `cbor:"1,keyasint,omitzero"`
-	Refused     *catalog.Error       `cbor:"2,keyasint,omitzero"`
-	Usage       []statemachine.Usage `cbor:"3,keyasint,omitzero"` // at most MaxPageUsage
-	Connections []Connections        `cbor:"4,keyasint,omitzero"`
-}
-
-// Key is the state of a key that has a holder or waiters.
-type Key struct {
-	statemachine.KeySummary `cbor:"1,keyasint,omitzero"`
-	// Remaining estimates the time until the first lease expires if it is not
-	// renewed. If there is no lease and Holders[0] is a detached lock, it is the time until that ends.
-	// It may be negative.
-	Remaining time.Duration `cbor:"2,keyasint,omitzero"`
-}
-
-// Items returns the size of k in a page, which is the number of its listed holders and waiters. A
-// key that lists neither counts as one.
-func (k Key) Items() int { return max(1, len(k.Holders)+len(k.Queue)) }
-
-// FirstLease returns the first holder that is not a delay, or false if there is none. A delay is
-// an ended lease whose minimum hold, lock-delay or detached lock still keeps the key locked.
-func (k Key) FirstLease() (statemachine.Holder, bool) {
-	for _, h := range k.Holders {
-		if h.Delay == 0 {
-			return h, true
-		}
-	}
-	return statemachine.Holder{}, false
-}
-
-// Digest returns a nonzero hash of the holders, which is the same on all replicas.
-func (k Key) Digest() uint64 {
-	data := binary.AppendUvarint(nil, uint64(k.Unlisted))
-	for _, h := range k.Holders {
-		// Hash CacheRecalled as CacheActive. A recall only asks a session to give up its cached
-		// lease. The holder stays the same, so a watch must not see a change.
-		cache := min(h.Cache, statemachine.CacheActive)
-		data = strconv.AppendBool(append(binary.AppendUvarint(data, uint64(h.Token)), byte(h.Delay), byte(cache)), h.Revoked)
-	}
-	sum := sha256.Sum256(data)
-	return binary.BigEndian.Uint64(sum[:]) | 1 // a zero Query.Unchanged means "do not wait"
-}
-
-// Eval runs q against m. It leaves Key.Remaining unset, because the state machine has no
-// clock. It also ignores Unchanged, because waiting would block the apply loop.
-func (q Query) Eval(m *statemachine.Machine) Result {
-	r := Result{Index: m.Meta().Applied}
-	switch {
-	case q.List != nil:
-		r.Page, r.More = q.List.page(m, q.MaxWaiters)
-	case len(q.WaitQueues) > 0:
-		r.WaitQueues = m.WaitQueues(q.WaitQueues)
-	case q.Token != 0:
-		r.Found, r.Delayed, r.Detached = m.HasToken(q.Key, q.Token)
-	case q.RequestID != "":
-		var id statemachine.LeaseID
-		id, r.Found = m.FindRequest(q.Key, q.Session, q.RequestID)
-		r.Position, _ = m.Position(id)
-	default:
-		r.Key.KeySummary, r.Found = m.KeySummary(q.Key, q.MaxWaiters)
-	}
-	return r
-}
 
 // Health describes the node's disk and its connections to other members.
 type Health struct {

@@ -24,11 +24,11 @@ func TestQuery_FindsOnlyCallersRequests(t *testing.T) {
 
 	notFound := Result{Index: 2}
 	for position, id := range ids {
-		require.Equal(t, Result{Index: 2, Found: true, Position: position}, Query{Key: "key", RequestID: id, Session: 1}.Eval(m))
-		require.Equal(t, notFound, Query{Key: "key", RequestID: id, Session: 2}.Eval(m))
-		require.Equal(t, notFound, Query{Key: "other", RequestID: id, Session: 1}.Eval(m))
+		require.Equal(t, Result{Index: 2, Found: true, Position: position}, Query{Request: &RequestQuery{Key: "key", RequestID: id, Session: 1}}.Eval(m))
+		require.Equal(t, notFound, Query{Request: &RequestQuery{Key: "key", RequestID: id, Session: 2}}.Eval(m))
+		require.Equal(t, notFound, Query{Request: &RequestQuery{Key: "other", RequestID: id, Session: 1}}.Eval(m))
 	}
-	require.Equal(t, notFound, Query{Key: "key", RequestID: "unknown", Session: 1}.Eval(m))
+	require.Equal(t, notFound, Query{Request: &RequestQuery{Key: "key", RequestID: "unknown", Session: 1}}.Eval(m))
 }
 
 // Watch would otherwise yield the same state again when a cached key is recalled.

@@ -94,7 +94,14 @@ type Request struct {
 // Size estimates the memory for r in bytes.
 func (r *Request) Size() int {
 	const ownedLeaseBytes = 32
-	size := ItemBytes + len(r.Batch) + len(r.Query.Key) + len(r.Query.RequestID) + ownedLeaseBytes*len(r.Query.WaitQueues)
+	key, _ := r.Query.SingleKey()
+	size := ItemBytes + len(r.Batch) + len(key)
+	if request := r.Query.Request; request != nil {
+		size += len(request.RequestID)
+	}
+	if queues := r.Query.WaitQueues; queues != nil {
+		size += ownedLeaseBytes * len(queues.Requests)
+	}
 	if list := r.Query.List; list != nil {
 		size += len(list.Prefix) + len(list.After)
 	}

@@ -158,7 +158,7 @@ func TestDecode_AllocationIsBounded(t *testing.T) {
 	})
 	require.Less(t, allocated, uint64(1<<20))
 
-	request := marshal(t, Request{Query: protocol.Query{WaitQueues: make([]sm.OwnedLease, 100_000)}})
+	request := marshal(t, Request{Query: protocol.Query{WaitQueues: &protocol.WaitQueuesQuery{Requests: make([]sm.OwnedLease, 100_000)}}})
 	allocated = allocatedBy(func() {
 		_, err := DecodeRequest(request)
 		require.ErrorIs(t, err, ErrProtocol)

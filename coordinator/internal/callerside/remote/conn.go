@@ -233,7 +233,7 @@ func (c *Conn) Query(ctx context.Context, group statemachine.GroupID, q protocol
 	// index: if it waited behind slow reads, a healthy member would fail it. A watch lasts until
 	// its key changes: if it held a slot, a few hundred watches would block all other reads.
 	semaphore := c.queries
-	if q.IndexOnly() || q.Unchanged != 0 {
+	if q.IndexOnly() || q.IsWatch() {
 		semaphore = nil
 	}
 	response, err := c.call(ctx, semaphore, wire.Request{Op: wire.OpQuery, Group: group, Query: q})

@@ -222,12 +222,12 @@ func (rt *Route) Propose(s session.Send) {
 // and then returns the error of the last attempt. It returns protocol.ErrOverQuota and
 // catalog.ErrPermissionDenied at once.
 func (rt *Route) Query(ctx context.Context, q protocol.Query) (result protocol.Result, err error) {
-	if q.Unchanged != 0 {
+	if q.IsWatch() {
 		rt.watches.Add(1)
 		defer rt.watches.Add(-1)
 		wait.Notify(rt.watched)
 	}
-	err = rt.retry(ctx, q.Unchanged != 0, func(ctx context.Context, t target) (err error) {
+	err = rt.retry(ctx, q.IsWatch(), func(ctx context.Context, t target) (err error) {
 		result, err = rt.query(ctx, t, q)
 		return err
 	})

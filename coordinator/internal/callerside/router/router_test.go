@@ -586,7 +586,9 @@ func TestRoute_CloseEndsQuery(t *testing.T) {
 func TestRoute_ChecksOnlyWhileWatching(t *testing.T) {
 	runBoth(t, func(f *fixture) {
 		ctx := f.within(20 * election)
-		go func() { _, _ = f.route().Query(ctx, protocol.Query{Key: "key", Unchanged: protocol.Key{}.Digest()}) }()
+		go func() {
+			_, _ = f.route().Query(ctx, protocol.Query{Key: &protocol.KeyQuery{Key: "key", Unchanged: protocol.Key{}.Digest()}})
+		}()
 		sleep(10 * election)
 		equal(f, "switches", f.route().Status().Switches, 0)
 		f.Hosts[1].SetLag(time.Hour)

@@ -40,11 +40,11 @@ func (r *replicas) Accepting() error {
 // Query implements protocol.Host.
 func (r *replicas) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (result protocol.Result, err error) {
 	// A blocking query takes three steps. An empty query brings the replica as far up to date as
-	// q requires. WaitKey then blocks while the key has the digest q.Unchanged. Finally q itself
+	// q requires. WaitKey then blocks while the key has the digest q.Key.Unchanged. Finally q itself
 	// runs, on any state that is at least as recent as that of the first step.
-	if q.Unchanged != 0 {
+	if q.IsWatch() {
 		if result, err = r.Query(ctx, group, protocol.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex}); err == nil {
-			err = r.WaitKey(ctx, group, q.Key, q.Unchanged)
+			err = r.WaitKey(ctx, group, q.Key.Key, q.Key.Unchanged)
 		}
 		if err != nil {
 			return protocol.Result{}, err

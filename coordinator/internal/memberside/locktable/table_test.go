@@ -172,7 +172,9 @@ func TestWaitKey_ManyHolders(t *testing.T) {
 		const holders = protocol.MaxPageHolders + 1
 		table.Apply([]Entry{batch(t, 2, acquireMany(1, holders, "shared")...)})
 		var digest uint64
-		require.NoError(t, table.View(func(m *statemachine.Machine) { digest = protocol.Query{Key: "shared"}.Eval(m).Key.Digest() }))
+		require.NoError(t, table.View(func(m *statemachine.Machine) {
+			digest = protocol.Query{Key: &protocol.KeyQuery{Key: "shared"}}.Eval(m).Key.Digest()
+		}))
 
 		// The check of a small key does not wait for those of large ones.
 		table.watchers.largeCheckMu.Lock()

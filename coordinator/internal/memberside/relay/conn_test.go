@@ -31,7 +31,7 @@ func TestConn_MatchesLocalReplica(t *testing.T) {
 		holder.Metadata, holder.RequestID, try.Wait = "\xfe\x00", "\xc3", false
 		for _, command := range []sm.Command{holder, acquire(2, key(1, 0)), try, sm.Cancel{Seq: 2}, sm.Release{Seq: 1}, sm.CloseSession{}} {
 			f.equal("events", []any{c.commit(command)}, local.take())
-			want, err := f.host.Query(f.Context(), 1, protocol.Query{Key: key(1, 0), MaxWaiters: 10})
+			want, err := f.host.Query(f.Context(), 1, protocol.Query{Key: &protocol.KeyQuery{Key: key(1, 0), MaxWaiters: 10}})
 			f.must(err)
 			f.equal("result", c.query(key(1, 0)), want)
 		}
@@ -76,7 +76,7 @@ func TestConn_ExcessQueriesWaitAndCanBeCanceled(t *testing.T) {
 		var wg sync.WaitGroup
 		for range 2 * wire.MaxQueries {
 			wg.Go(func() {
-				if _, err := c.Query(ctx, 1, protocol.Query{Key: "k", Linearizable: true}); !errors.Is(err, context.Canceled) {
+				if _, err := c.Query(ctx, 1, protocol.Query{Linearizable: true, Key: &protocol.KeyQuery{Key: "k"}}); !errors.Is(err, context.Canceled) {
 					f.Errorf("Query = %v, want context.Canceled", err)
 				}
 			})

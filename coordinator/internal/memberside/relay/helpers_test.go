@@ -234,7 +234,7 @@ func (c *client) commit(commands ...sm.Command) []sm.Event {
 }
 
 func (c *client) query(key string) protocol.Result {
-	result, err := c.Query(c.f.Context(), 1, protocol.Query{Key: key, MaxWaiters: 10})
+	result, err := c.Query(c.f.Context(), 1, protocol.Query{Key: &protocol.KeyQuery{Key: key, MaxWaiters: 10}})
 	c.f.must(err)
 	return result
 }

@@ -23,7 +23,7 @@ var (
 	noisy = transport.Identity{Client: "noisy"}
 	quiet = transport.Identity{Client: "quiet"}
 
-	keyQuery = protocol.Query{Key: key(1, 0)}
+	keyQuery = protocol.Query{Key: &protocol.KeyQuery{Key: key(1, 0)}}
 )
 
 // setRate gives every tenant a policy with the given rate.

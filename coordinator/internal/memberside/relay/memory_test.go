@@ -207,7 +207,7 @@ func TestServer_MemoryIsWithinDocumentedLimit(t *testing.T) {
 		return input
 	}
 	largest := transportFrame(dataFrame, make([]byte, wire.MaxRequestBytes))
-	blocked := protocol.Query{Linearizable: true, WaitQueues: make([]sm.OwnedLease, protocol.MaxWaitQueues)}
+	blocked := protocol.Query{Linearizable: true, WaitQueues: &protocol.WaitQueuesQuery{Requests: make([]sm.OwnedLease, protocol.MaxWaitQueues)}}
 	longName := &protocol.AdminRequest{Revoke: &sm.Revoke{Revocation: sm.Revocation{By: strings.Repeat("x", 300<<10)}}}
 	const total = documentedBytes + conns*documentedConnBytes
 	for name, tc := range map[string]struct {

@@ -29,14 +29,12 @@ func (c *serverConn) policyChanged() {
 }
 
 // checkRead explains why p does not allow q, or returns "".
-//
-// A query can set several selectors. Its result then comes from one of them, but it still waits for
-// Key to change. So each selector is checked, whether or not another takes precedence.
 func (c *serverConn) checkRead(p *policy.Policy, q protocol.Query) (denied string) {
+	key, single := q.SingleKey()
 	switch {
 	case p == nil:
-	case q.Key != "" && !p.MayRead(q.Key):
-		return policy.ExplainRead(c.process.Client, q.Key)
+	case single && !p.MayRead(key):
+		return policy.ExplainRead(c.process.Client, key)
 	case q.List != nil && len(p.Readable(q.List.Prefix)) == 0:
 		return policy.ExplainList(c.process.Client, q.List.Prefix)
 	}
@@ -55,7 +53,7 @@ func (c *serverConn) read(group statemachine.GroupID, q protocol.Query) (protoco
 	}
 	result, err := c.s.replicas.Query(c.ctx, group, q)
 	p.Redact(result.WaitQueues, c.s.secret[:])
-	if q.Policy {
+	if q.Policy != nil {
 		result.Policy = p
 	}
 	return result, err

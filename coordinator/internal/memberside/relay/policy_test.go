@@ -95,14 +95,12 @@ func TestPolicy_DeniesReads(t *testing.T) {
 		c := f.connect(victim)
 		f.host.SetLag(time.Hour) // a denial must not wait for a quorum
 		for name, q := range map[string]protocol.Query{
-			"key":          {Key: secret, Linearizable: true},
-			"free key":     {Key: tagged("payroll/2")},
-			"token":        {Key: secret, Token: granted.Token},
-			"request ID":   {Key: secret, Session: granted.Lease.Session, RequestID: "id"},
-			"watch":        {Key: secret, Unchanged: digest},
-			"watch a list": {Key: secret, Unchanged: digest, List: &protocol.Range{Prefix: "app/", Limit: 1}},
-			"list":         {List: &protocol.Range{Prefix: "payroll/", Limit: 1}},
-			"list and key": {Key: "app/1", List: &protocol.Range{Prefix: "payroll/", Limit: 1}},
+			"key":        {Linearizable: true, Key: &protocol.KeyQuery{Key: secret}},
+			"free key":   {Key: &protocol.KeyQuery{Key: tagged("payroll/2")}},
+			"token":      {Token: &protocol.TokenQuery{Key: secret, Token: granted.Token}},
+			"request ID": {Request: &protocol.RequestQuery{Key: secret, Session: granted.Lease.Session, RequestID: "id"}},
+			"watch":      {Key: &protocol.KeyQuery{Key: secret, Unchanged: digest}},
+			"list":       {List: &protocol.ListQuery{Prefix: "payroll/", Limit: 1}},
 		} {
 			start := time.Now()
 			result := c.ask(q)
@@ -110,7 +108,7 @@ func TestPolicy_DeniesReads(t *testing.T) {
 			f.equal(name, result, protocol.Result{Denied: result.Denied})
 			f.equal(name+": delay", time.Since(start), time.Duration(0))
 		}
-		f.equal("own policy", c.ask(protocol.Query{Policy: true}).Policy.Read, []string{"app/"})
+		f.equal("own policy", c.ask(protocol.Query{Policy: &protocol.PolicyQuery{}}).Policy.Read, []string{"app/"})
 	})
 }
 
@@ -130,7 +128,7 @@ func TestPolicy_AppliesToReadsInProgress(t *testing.T) {
 
 		// A read that has finished waiting can no longer be canceled, and is checked when it is written.
 		for conn := range f.server.conns {
-			result, err := conn.read(1, protocol.Query{Key: watchFree.Key})
+			result, err := conn.read(1, protocol.Query{Key: &protocol.KeyQuery{Key: watchFree.Key.Key}})
 			f.must(err)
 			f.contains(result.Denied, "does not allow reading")
 		}
@@ -158,7 +156,7 @@ func TestPolicy_ListsOnlyReadableKeys(t *testing.T) {
 		for limit := range len(visible) + 2 {
 			for _, after := range slices.Concat([]string{"", "a/", "c/1", "e/"}, visible) {
 				want := slices.DeleteFunc(slices.Clone(visible), func(k string) bool { return k <= after })
-				result := c.ask(protocol.Query{List: &protocol.Range{After: after, Limit: limit}})
+				result := c.ask(protocol.Query{List: &protocol.ListQuery{After: after, Limit: limit}})
 				got := []string{}
 				for _, k := range result.Page {
 					got = append(got, k.Key)
@@ -169,7 +167,7 @@ func TestPolicy_ListsOnlyReadableKeys(t *testing.T) {
 				f.equal(name+": index", result.Index, c.ask(protocol.Query{}).Index)
 			}
 		}
-		f.equal("keys in a narrower prefix", len(c.ask(protocol.Query{List: &protocol.Range{Prefix: "d/x", Limit: 10}}).Page), 3)
+		f.equal("keys in a narrower prefix", len(c.ask(protocol.Query{List: &protocol.ListQuery{Prefix: "d/x", Limit: 10}}).Page), 3)
 	})
 }
 
@@ -183,7 +181,7 @@ func TestPolicy_HidesOtherKeysOfARequest(t *testing.T) {
 		c := f.connect(victim)
 
 		waiter := sm.OwnedLease{Lease: sm.LeaseID{Session: owner.last.Session, Seq: 2}, Owner: owner.last.Owner}
-		graph := c.ask(protocol.Query{WaitQueues: []sm.OwnedLease{waiter}})
+		graph := c.ask(protocol.Query{WaitQueues: &protocol.WaitQueuesQuery{Requests: []sm.OwnedLease{waiter}}})
 		f.equal("queues", len(graph.WaitQueues), 2)
 		hidden := graph.WaitQueues[1].Waiters[0].Process
 		f.equal("waiter on the hidden key", hidden, sm.Process{Client: hidden.Client})
@@ -197,7 +195,7 @@ func TestPolicy_HidesOtherKeysOfARequest(t *testing.T) {
 		events, _ := wire.WrapEvents(c.commit(try, mismatch, acquire(3, shared)))
 		for name, response := range map[string]any{
 			"key":    c.query(shared),
-			"list":   c.ask(protocol.Query{List: &protocol.Range{Limit: 10}, MaxWaiters: 10}),
+			"list":   c.ask(protocol.Query{List: &protocol.ListQuery{Limit: 10, MaxWaiters: 10}}),
 			"graph":  graph,
 			"events": events,
 		} {

@@ -284,7 +284,7 @@ func (c *serverConn) checkBatch(group statemachine.GroupID, batch []byte) ([]byt
 // responds, unless it returns an error.
 func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Request) error) error {
 	watch := 0
-	if r.Op == wire.OpQuery && r.Query.Unchanged != 0 {
+	if r.Op == wire.OpQuery && r.Query.IsWatch() {
 		watch = 1
 	}
 	// A process can check each group in addition to its other reads, and a canceled check may
@@ -371,19 +371,19 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	}
 	// The router's check asks for nothing more, so its result is already known. If it took a turn,
 	// it would wait for other reads, and a healthy member could fail it.
-	if q.IndexOnly() && !q.Policy {
+	if q.IndexOnly() {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &caughtUp}, size: wire.ItemBytes})
 		return nil
 	}
-	if q.Unchanged != 0 {
-		if err := c.s.replicas.WaitKey(ctx, r.Group, q.Key, q.Unchanged); err != nil {
+	if q.IsWatch() {
+		if err := c.s.replicas.WaitKey(ctx, r.Group, q.Key.Key, q.Key.Unchanged); err != nil {
 			return err
 		}
+		q.Key = &protocol.KeyQuery{Key: q.Key.Key, MaxWaiters: q.Key.MaxWaiters}
 	}
 	// Nothing is left to wait for.
 	q.Linearizable = false
 	q.MinIndex = 0
-	q.Unchanged = 0
 	return c.inTurn(ctx, func() error {
 		if err := c.s.evaluating.Acquire(ctx, c.tenant); err != nil {
 			return err

@@ -66,11 +66,12 @@ var badRequests = map[string]struct {
 	"group_zero":      {marshal(wire.Request{Op: wire.OpAttach}), "unknown group 0"},
 	"group_too_high":  {marshal(wire.Request{Op: wire.OpPropose, Group: 3}), "unknown group 3"},
 	"no_read_id":      {marshal(wire.Request{Op: wire.OpQuery, Group: 1}), "invalid read ID"},
-	"long_key":        {queryFrame(protocol.Query{Key: longKey}), "too large"},
-	"long_prefix":     {queryFrame(protocol.Query{List: &protocol.Range{Prefix: longKey, Limit: 1}}), "too large"},
-	"negative_limit":  {queryFrame(protocol.Query{List: &protocol.Range{Limit: -1}}), "malformed"},
-	"long_list":       {queryFrame(protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems + 1}}), "too large"},
-	"many_queues":     {queryFrame(protocol.Query{WaitQueues: make([]sm.OwnedLease, protocol.MaxWaitQueues+1)}), "exceeded max number of elements"},
+	"long_key":        {queryFrame(protocol.Query{Key: &protocol.KeyQuery{Key: longKey}}), "too large"},
+	"long_prefix":     {queryFrame(protocol.Query{List: &protocol.ListQuery{Prefix: longKey, Limit: 1}}), "too large"},
+	"two_operations":  {queryFrame(protocol.Query{Key: watchFree.Key, List: firstPage.List}), "malformed"},
+	"negative_limit":  {queryFrame(protocol.Query{List: &protocol.ListQuery{Limit: -1}}), "malformed"},
+	"long_list":       {queryFrame(protocol.Query{List: &protocol.ListQuery{Limit: protocol.MaxPageItems + 1}}), "too large"},
+	"many_queues":     {queryFrame(protocol.Query{WaitQueues: &protocol.WaitQueuesQuery{Requests: make([]sm.OwnedLease, protocol.MaxWaitQueues+1)}}), "exceeded max number of elements"},
 	"long_revoke_key": {revokeFrame(longKey, "r"), "too large"},
 	"long_reason":     {revokeFrame("k", strings.Repeat("r", sm.MaxReasonBytes+1)), "too large"},
 	"control_reason":  {revokeFrame("k", "\x1b[2J"), "malformed"},
@@ -115,7 +116,7 @@ func FuzzServer(f *testing.F) {
 		f.Add(tc.frame[:min(len(tc.frame), 1024)])
 	}
 	for op := wire.OpAttach; op <= wire.OpCancel; op++ {
-		r := wire.Request{Op: op, Group: 1, ID: 1, Query: protocol.Query{Key: key(1, 0), MaxWaiters: -1, Linearizable: true}}
+		r := wire.Request{Op: op, Group: 1, ID: 1, Query: protocol.Query{Linearizable: true, Key: &protocol.KeyQuery{Key: key(1, 0), MaxWaiters: -1}}}
 		f.Add(append(proposal(2, attacker, acquire(1, key(1, 0))), marshal(r, r)...))
 	}
 	for _, r := range []protocol.AdminRequest{{}, {Stale: true}, protocoltest.Filled[protocol.AdminRequest]()} {
@@ -217,7 +218,7 @@ func TestServer_FloodIsBounded(t *testing.T) {
 	for name, r := range map[string]wire.Request{
 		"attach":        {Op: wire.OpAttach},
 		"propose":       {Op: wire.OpPropose},
-		"query":         {Op: wire.OpQuery, Query: protocol.Query{Key: key(1, 0)}},
+		"query":         {Op: wire.OpQuery, Query: protocol.Query{Key: &protocol.KeyQuery{Key: key(1, 0)}}},
 		"blocked_query": {Op: wire.OpQuery, Query: protocol.Query{Linearizable: true}},
 		"list":          {Op: wire.OpQuery, Query: firstPage},
 		"admin":         {Op: wire.OpAdmin, Admin: &protocol.AdminRequest{}},
@@ -353,7 +354,7 @@ func TestServer_ConcurrentAttachesOfOneOwner(t *testing.T) {
 }
 
 // firstPage lists the first keys of a group, with as many waiters as possible.
-var firstPage = protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems}, MaxWaiters: sm.MaxListedWaiters}
+var firstPage = protocol.Query{List: &protocol.ListQuery{Limit: protocol.MaxPageItems, MaxWaiters: sm.MaxListedWaiters}}
 
 // One request can hold or wait for many keys, so a small state can have a very large description.
 func TestServer_PageIsBounded(t *testing.T) {
@@ -439,7 +440,7 @@ func TestServer_DetachesOnlyOwnLeases(t *testing.T) {
 }
 
 // watchFree waits for the first holder of a key.
-var watchFree = protocol.Query{Key: key(1, 0), Unchanged: protocol.Key{}.Digest()}
+var watchFree = protocol.Query{Key: &protocol.KeyQuery{Key: key(1, 0), Unchanged: protocol.Key{}.Digest()}}
 
 func TestServer_WatchesAreBoundedSeparately(t *testing.T) {
 	run(t, func(f *fixture) {

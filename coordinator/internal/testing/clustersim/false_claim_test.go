@@ -59,7 +59,7 @@ func (s *scenario) waitWithFalseClaim(ctx context.Context) {
 		return
 	}
 	laterGroup := protocol.GroupOf(s.laterKey, c.Cluster.Groups)
-	result, _ := c.Query(ctx, laterGroup, protocol.Query{Linearizable: true, Key: s.laterKey})
+	result, _ := c.Query(ctx, laterGroup, protocol.Query{Linearizable: true, Key: &protocol.KeyQuery{Key: s.laterKey}})
 	holder, held := result.Key.FirstLease()
 	c.group = protocol.GroupOf(s.key, c.Cluster.Groups)
 	if !held || !c.openSession() {

@@ -119,8 +119,8 @@ var misuses = []misuse{
 	}},
 	{"oversized query", func(c *faultyConn) bool {
 		_, err := c.Query(c.ctx, c.group, workload.Pick(c.rng,
-			protocol.Query{Key: strings.Repeat("k", statemachine.MaxKeyBytes+1)},
-			protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems + 1}},
+			protocol.Query{Key: &protocol.KeyQuery{Key: strings.Repeat("k", statemachine.MaxKeyBytes+1)}},
+			protocol.Query{List: &protocol.ListQuery{Limit: protocol.MaxPageItems + 1}},
 		))
 		return err == nil
 	}},
@@ -355,7 +355,7 @@ func (c *faultyConn) permitted(request protocol.AdminRequest) bool {
 // the group must ignore the batch. It reports whether the key is in use after a later batch.
 func (c *faultyConn) useOtherSession() bool {
 	victim := c.session
-	result, _ := c.Query(c.ctx, c.group, protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems}})
+	result, _ := c.Query(c.ctx, c.group, protocol.Query{List: &protocol.ListQuery{Limit: protocol.MaxPageItems}})
 	for _, k := range result.Page {
 		if holder, ok := k.FirstLease(); ok && victim == c.session {
 			victim = holder.Lease.Session
@@ -372,7 +372,7 @@ func (c *faultyConn) useOtherSession() bool {
 
 	later := c.acquire()
 	c.grant(later, statemachine.Release{Seq: later.Seq})
-	result, err := c.Query(c.ctx, c.group, protocol.Query{Key: key})
+	result, err := c.Query(c.ctx, c.group, protocol.Query{Key: &protocol.KeyQuery{Key: key}})
 	return err == nil && result.Found
 }
 

@@ -18,7 +18,7 @@ const clientWatches = 256
 func (c *faultyConn) floodWatches() bool {
 	const share = clientWatches / 2
 	c.seq++
-	watch := protocol.Query{Key: c.key(), Unchanged: protocol.Key{}.Digest()}
+	watch := protocol.Query{Key: &protocol.KeyQuery{Key: c.key(), Unchanged: protocol.Key{}.Digest()}}
 	var pending atomic.Int32
 	for range share + 8 {
 		pending.Add(1)
@@ -55,7 +55,7 @@ func (c *faultyConn) floodReads() bool {
 		mu.Lock()
 		before := highest
 		mu.Unlock()
-		result, err := conn.Query(c.ctx, c.group, protocol.Query{Linearizable: true, Key: faultyName})
+		result, err := conn.Query(c.ctx, c.group, protocol.Query{Linearizable: true, Key: &protocol.KeyQuery{Key: faultyName}})
 		if err != nil {
 			return
 		}

@@ -138,10 +138,10 @@ func acquireBeyondPolicy(c *faultyConn) bool {
 
 // readBeyondPolicy reports whether the member shows a key of another process.
 func readBeyondPolicy(c *faultyConn) bool {
-	result, err := c.Query(c.ctx, c.group, protocol.Query{Key: c.key()})
+	result, err := c.Query(c.ctx, c.group, protocol.Query{Key: &protocol.KeyQuery{Key: c.key()}})
 	if err == nil && result.Denied == "" {
 		return true
 	}
-	result, _ = c.Query(c.ctx, c.group, protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems}})
+	result, _ = c.Query(c.ctx, c.group, protocol.Query{List: &protocol.ListQuery{Limit: protocol.MaxPageItems}})
 	return result.More || slices.ContainsFunc(result.Page, func(k protocol.Key) bool { return !strings.HasSuffix(k.Key, restrictedName) })
 }

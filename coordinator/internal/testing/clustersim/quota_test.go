@@ -63,7 +63,7 @@ func (c *faultyConn) exceedQuota(resource string, n int, extend func(a *statemac
 	wg.Wait()
 	// Grants would prove nothing, because the first request may have ended before the last one was made.
 	// A page shows a single state.
-	result, _ := c.Query(c.ctx, c.group, protocol.Query{List: &protocol.Range{Prefix: first, Limit: n}})
+	result, _ := c.Query(c.ctx, c.group, protocol.Query{List: &protocol.ListQuery{Prefix: first, Limit: n}})
 	return len(result.Page) == n
 }
 

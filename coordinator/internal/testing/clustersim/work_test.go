@@ -30,6 +30,6 @@ func (c *faultyConn) exceedWork() bool {
 	if applied.Dropped > 0 {
 		c.r.reached.add("commands dropped", 1)
 	}
-	result, err := c.Query(c.ctx, c.group, protocol.Query{Key: last.Claims[0].Key})
+	result, err := c.Query(c.ctx, c.group, protocol.Query{Key: &protocol.KeyQuery{Key: last.Claims[0].Key}})
 	return err == nil && result.Found
 }

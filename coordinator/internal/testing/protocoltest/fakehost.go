@@ -200,8 +200,8 @@ func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q protocol
 			return protocol.Result{}, ctx.Err()
 		}
 	}
-	if q.Unchanged != 0 {
-		if err := h.WaitKey(ctx, group, q.Key, q.Unchanged); err != nil {
+	if q.IsWatch() {
+		if err := h.WaitKey(ctx, group, q.Key.Key, q.Key.Unchanged); err != nil {
 			return protocol.Result{}, err
 		}
 	}
@@ -214,7 +214,7 @@ func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q protocol
 func (h *Host) WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error {
 	for {
 		applied := h.c.applied.Next()
-		if result, _ := h.Query(ctx, group, protocol.Query{Key: key}); result.Key.Digest() != digest {
+		if result, _ := h.Query(ctx, group, protocol.Query{Key: &protocol.KeyQuery{Key: key}}); result.Key.Digest() != digest {
 			return nil
 		}
 		select {
