@@ -18,32 +18,35 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// This file implements the calls of package admin, which reaches it through package bridge. A
-// parameter op becomes the Op of the error.
+// adminCalls implements bridge.Admin, through which package admin reaches a Coordinator.
+type adminCalls struct{ c *Coordinator }
 
-// ChangeCatalog commits a change, and sets its ID and By. It blocks and fails like admin.Resize.
-func (in internals) ChangeCatalog(ctx context.Context, op string, ch catalog.Change) error {
+// adminHolder has an unexported name, so that Coordinator can embed it.
+type adminHolder = bridge.AdminHolder
+
+// ChangeCatalog implements bridge.Admin.
+func (a adminCalls) ChangeCatalog(ctx context.Context, op string, ch catalog.Change) error {
 	if err := checkContext(ctx, op); err != nil {
 		return err
 	}
-	if err := cmp.Or(ch.Check(), in.c.closedErr()); err != nil {
+	if err := cmp.Or(ch.Check(), a.c.closedErr()); err != nil {
 		return &Error{op, "", OutcomeNotApplied, err}
 	}
 	ch.ID = rand.Uint64()
-	ch.By = processOf(in.c.process).String()
-	return in.c.view().admin(ctx, op, "", protocol.AdminRequest{Change: ch})
+	ch.By = processOf(a.c.process).String()
+	return a.c.view().admin(ctx, op, "", protocol.AdminRequest{Change: ch})
 }
 
-// RaiseTokens sends r to every group, and sets its Group and By. It blocks and fails like admin.RaiseTokens.
-func (in internals) RaiseTokens(ctx context.Context, op string, r protocol.TokenRaise) error {
+// RaiseTokens implements bridge.Admin.
+func (a adminCalls) RaiseTokens(ctx context.Context, op string, r protocol.TokenRaise) error {
 	if err := checkContext(ctx, op); err != nil {
 		return err
 	}
-	if err := cmp.Or(r.Check(), in.c.closedErr()); err != nil {
+	if err := cmp.Or(r.Check(), a.c.closedErr()); err != nil {
 		return &Error{op, "", OutcomeNotApplied, err}
 	}
-	r.By = processOf(in.c.process).String()
-	return in.c.inView(func(v *clusterView) error {
+	r.By = processOf(a.c.process).String()
+	return a.c.inView(func(v *clusterView) error {
 		if err := v.waitConnected(ctx); err != nil {
 			return &Error{op, "", OutcomeNotApplied, err}
 		}
@@ -104,31 +107,31 @@ func (v *clusterView) describe(ctx context.Context) (result protocol.AdminResult
 	return result, stale, err
 }
 
-// Describe implements admin.Describe.
-func (in internals) Describe(ctx context.Context, op string) (status catalog.Status, stale bool, err error) {
+// Describe implements bridge.Admin.
+func (a adminCalls) Describe(ctx context.Context, op string) (status catalog.Status, stale bool, err error) {
 	var result protocol.AdminResult
-	err = in.c.readOp(ctx, op, func(v *clusterView) (err error) {
+	err = a.c.readOp(ctx, op, func(v *clusterView) (err error) {
 		result, stale, err = v.describe(ctx)
 		return err
 	})
 	return result.Status, stale, err
 }
 
-// DescribeLocal implements admin.DescribeLocal. It returns false on a client.
-func (in internals) DescribeLocal() (catalog.Status, bool) {
-	if in.c.host == nil {
+// DescribeLocal implements bridge.Admin.
+func (a adminCalls) DescribeLocal() (catalog.Status, bool) {
+	if a.c.host == nil {
 		return catalog.Status{}, false
 	}
-	return in.c.host.Membership(), true
+	return a.c.host.Membership(), true
 }
 
-// ClusterName returns the configured name of the cluster.
-func (in internals) ClusterName() string { return in.c.cfg.Cluster }
+// ClusterName implements bridge.Admin.
+func (a adminCalls) ClusterName() string { return a.c.cfg.Cluster }
 
-// WaitReconciled implements admin.WaitReconciled. describe formats the pending steps for the error.
-func (in internals) WaitReconciled(ctx context.Context, op string, describe func(catalog.Status) string) error {
+// WaitReconciled implements bridge.Admin.
+func (a adminCalls) WaitReconciled(ctx context.Context, op string, describe func(catalog.Status) string) error {
 	var last catalog.Status
-	return in.c.readOp(ctx, op, func(v *clusterView) error {
+	return a.c.readOp(ctx, op, func(v *clusterView) error {
 		err := v.read(ctx, func(ctx context.Context) error {
 			for {
 				result, err := v.router.Admin(ctx, protocol.AdminRequest{})
@@ -136,7 +139,7 @@ func (in internals) WaitReconciled(ctx context.Context, op string, describe func
 					return err
 				}
 				last = result.Status
-				if !wait.Sleep(ctx, in.c.pollInterval()) {
+				if !wait.Sleep(ctx, a.c.pollInterval()) {
 					return ctx.Err()
 				}
 			}
@@ -171,10 +174,9 @@ func (g *group) readAdmin(ctx context.Context, r protocol.AdminRequest) (result 
 	return result, err
 }
 
-// ReadUsage reads the usage of all groups and the connections of all members. It blocks and fails like
-// admin.Clients.
-func (in internals) ReadUsage(ctx context.Context, op string) (usage protocol.Usage, err error) {
-	err = in.c.readOp(ctx, op, func(v *clusterView) (err error) {
+// ReadUsage implements bridge.Admin.
+func (a adminCalls) ReadUsage(ctx context.Context, op string) (usage protocol.Usage, err error) {
+	err = a.c.readOp(ctx, op, func(v *clusterView) (err error) {
 		usage, err = v.readUsage(ctx)
 		return err
 	})
@@ -228,14 +230,73 @@ func (g *group) readUsage(ctx context.Context) (usage []statemachine.Usage, err 
 	}
 }
 
-// SeedsClient returns the means by which the process asks the nodes for their states. It
-// fails if the Coordinator is closed.
-func (in internals) SeedsClient() (seeds.Client, error) {
-	if err := in.c.closedErr(); err != nil {
+// SeedsClient implements bridge.Admin.
+func (a adminCalls) SeedsClient() (seeds.Client, error) {
+	if err := a.c.closedErr(); err != nil {
 		return seeds.Client{}, err
 	}
-	if host, ok := in.c.host.(bridge.Host); ok {
+	if host, ok := a.c.host.(bridge.Host); ok {
 		return host.SeedsClient(), nil
 	}
-	return seeds.Client{Endpoint: in.c.endpoint, Seeds: in.c.seeds}, nil
+	return seeds.Client{Endpoint: a.c.endpoint, Seeds: a.c.seeds}, nil
+}
+
+// PolicyMaxTTL implements bridge.Admin.
+func (a adminCalls) PolicyMaxTTL() time.Duration {
+	if cluster, _ := a.c.view().router.Cluster(); cluster.Policy != nil {
+		return cluster.Policy.MaxTTL
+	}
+	return 0
+}
+
+// UnavailableGroups implements bridge.Admin.
+func (a adminCalls) UnavailableGroups() (groups []int) {
+	for _, g := range a.c.view().knownGroups() {
+		if g.route.Active() && !g.route.Status().Ready {
+			groups = append(groups, int(g.id))
+		}
+	}
+	return groups
+}
+
+// HotKeys implements bridge.Admin.
+func (a adminCalls) HotKeys() (keys []protocol.HotKey) {
+	for _, g := range a.c.view().knownGroups() {
+		if g.hosted() {
+			keys = append(keys, a.c.host.HotKeys(g.id)...)
+		}
+	}
+	return keys
+}
+
+// Counters implements bridge.Admin.
+func (a adminCalls) Counters() bridge.Counters {
+	n := &a.c.counters
+	return bridge.Counters{
+		LostRenewalTimeout: n.losses[LossRenewalTimeout].Load(),
+		LostMaxHold:        n.losses[LossMaxHold].Load(),
+		LostExpired:        n.losses[LossExpired].Load() + n.losses[LossUnknown].Load(),
+		Deadlocks:          n.deadlocks.Load(),
+		Retries:            n.retries.Load(),
+		RenewFailures:      n.renewFailures.Load(),
+		Expiries:           n.expiries.Load(),
+		LeaderChanges:      n.leaderChanges.Load(),
+	}
+}
+
+// The remaining methods are for package history, which must know what a call has asked for.
+
+// ResolveOptions reads acquire options, which are opaque. try is set if they keep a request from queuing.
+func (a adminCalls) ResolveOptions(keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached, try bool) {
+	r, _ := a.c.newRequest("", keys, false, opts) // the acquire call returns the same error
+	for _, key := range keys {
+		access = append(access, r.access(key))
+	}
+	return access, r.ttl, r.minHold, r.lockDelay, r.hasCache, r.try
+}
+
+// EndsDelay reports whether opts include WithEndDelay.
+func (adminCalls) EndsDelay(opts []RevokeOption) bool {
+	o, _ := newRevokeOptions(opts)
+	return o.endDelay
 }

@@ -33,8 +33,6 @@ const (
 // ClientConfig configures a client. Cluster, Seeds and TLS are required. For other
 // fields, the zero value selects the default.
 type ClientConfig struct {
-	configSeam
-
 	// Cluster is the cluster's name. It must match member.Config.Cluster on the members.
 	Cluster string
 

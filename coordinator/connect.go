@@ -59,9 +59,16 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 	return c, nil
 }
 
-// OpenMember implements member.Open. It differs from Connect in that the process has a host,
-// from which it learns the cluster. It uses the fields of cfg that member.Config also has.
-func (configInternals) OpenMember(ctx context.Context, cfg ClientConfig, m bridge.Member) (*Coordinator, error) {
+// opener implements bridge.Opener, here and in env.go.
+type opener struct{}
+
+func init() {
+	bridge.DefaultOpener = bridge.Opener[ClientConfig, *Coordinator](opener{})
+}
+
+// OpenMember implements bridge.Opener. It differs from Connect in that the process has a host,
+// from which it learns the cluster.
+func (opener) OpenMember(ctx context.Context, cfg ClientConfig, m bridge.Member) (*Coordinator, error) {
 	if err := checkContext(ctx, "Open"); err != nil {
 		return nil, err
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -28,7 +29,7 @@ import (
 // cluster, started by member.Open, or a client, started by [Connect]. It is safe for
 // concurrent use.
 type Coordinator struct {
-	coordinatorSeam
+	adminHolder
 
 	cfg      ClientConfig // a member sets only the fields that member.Config also has
 	env      hooks.Env
@@ -68,7 +69,7 @@ type Coordinator struct {
 	fatalErr error
 
 	killed    atomic.Bool // a test has simulated a crash
-	closeOnce once
+	closeOnce wait.Once
 	closeErr  error
 }
 
@@ -82,7 +83,7 @@ func newCoordinator(cfg ClientConfig, process statemachine.Process, env hooks.En
 		requests: map[*leaseState]struct{}{},
 	}
 	c.defaultSecret = rand.Text()
-	c.coordinatorSeam = bridge.NewSeam(internals{c})
+	c.adminHolder = bridge.HoldAdmin(adminCalls{c})
 	c.logger = c.events.logger.With("node", NodeID(process.Node))
 	if process.IsClient() {
 		c.logger = c.events.logger.With("client", process.Client, "instance", process.Instance)

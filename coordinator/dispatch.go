@@ -40,8 +40,8 @@ func newDispatcher(observers []Observer, logger *slog.Logger) *dispatcher {
 		if p, ok := o.(TracePropagator); ok {
 			d.propagators = append(d.propagators, p)
 		}
-		if onLogger := hooksOf(o).OnLogger; onLogger != nil {
-			onLogger(logger)
+		if r, ok := o.(bridge.LoggerReceiver); ok {
+			r.SetLogger(logger)
 		}
 	}
 	minLevel := slog.Level(math.MinInt)
@@ -56,19 +56,11 @@ func newDispatcher(observers []Observer, logger *slog.Logger) *dispatcher {
 	return d
 }
 
-// hooksOf returns the hooks that o embeds, if any.
-func hooksOf(o Observer) bridge.ObserverHooks[*Coordinator] {
-	if e, ok := o.(bridge.Embedder[bridge.ObserverHooks[*Coordinator]]); ok {
-		return bridge.Of(e)
-	}
-	return bridge.ObserverHooks[*Coordinator]{}
-}
-
 // notifyOpen gives c to the observers that report its status as well as its events.
 func (d *dispatcher) notifyOpen(c *Coordinator) {
 	for _, s := range d.observers {
-		if onOpen := hooksOf(s.observer).OnOpen; onOpen != nil {
-			onOpen(c)
+		if o, ok := s.observer.(StatusObserver); ok {
+			o.Attach(c)
 		}
 	}
 }

@@ -29,7 +29,7 @@ import (
 func ClientConfigFromEnv() (ClientConfig, error) {
 	setting.WarnOfUnknownVariables(slog.Default())
 	env := setting.Environment()
-	cfg := configInternals{}.ReadClient(context.Background(), env)
+	cfg := opener{}.ReadClient(context.Background(), env)
 	if err := problems(env.Problems).err("ClientConfigFromEnv"); err != nil {
 		return ClientConfig{}, err
 	}
@@ -37,9 +37,9 @@ func ClientConfigFromEnv() (ClientConfig, error) {
 	return cfg, nil
 }
 
-// ReadClient parses and validates a client's settings. It adds their problems to env.
-func (in configInternals) ReadClient(ctx context.Context, env *setting.Env) ClientConfig {
-	cfg := in.ReadCommon(env)
+// ReadClient implements bridge.Opener.
+func (o opener) ReadClient(ctx context.Context, env *setting.Env) ClientConfig {
+	cfg := o.ReadCommon(env)
 	cfg.Seeds = env.List(setting.Seeds)
 	cfg.Name = env.String(setting.Name)
 	cfg.Instance = env.String(setting.Instance)
@@ -47,7 +47,7 @@ func (in configInternals) ReadClient(ctx context.Context, env *setting.Env) Clie
 	if cfg.Cluster == "" {
 		cfg.Cluster = certifiedCluster(ctx, env, cfg.TLS)
 	}
-	complete := in.ValidateCommon(cfg, &env.Checker, protocol.MinElectionTimeout, protocol.MaxTTL)
+	complete := o.ValidateCommon(cfg, &env.Checker, protocol.MinElectionTimeout, protocol.MaxTTL)
 	complete.validate(ctx, &env.Checker)
 	return cfg
 }
@@ -71,16 +71,15 @@ func certifiedCluster(ctx context.Context, env *setting.Env, tls transport.TLS) 
 	return ""
 }
 
-// ValidateCommon applies the defaults to cfg, makes the checks of OpenMember, and returns the result.
-func (configInternals) ValidateCommon(cfg ClientConfig, check *setting.Checker, electionTimeout, maxTTL time.Duration) ClientConfig {
+// ValidateCommon implements bridge.Opener.
+func (opener) ValidateCommon(cfg ClientConfig, check *setting.Checker, electionTimeout, maxTTL time.Duration) ClientConfig {
 	cfg = cfg.withDefaults()
 	cfg.validateCommon(check, electionTimeout, maxTTL)
 	return cfg
 }
 
-// ReadCommon parses the settings that members and clients share, except for TLS, which a single node
-// does not need.
-func (configInternals) ReadCommon(env *setting.Env) ClientConfig {
+// ReadCommon implements bridge.Opener.
+func (opener) ReadCommon(env *setting.Env) ClientConfig {
 	return ClientConfig{
 		Cluster: env.String(setting.Cluster),
 		TTL:     env.Duration(setting.TTL),

@@ -22,6 +22,15 @@ type Observer interface {
 	Observe(Event)
 }
 
+// A StatusObserver is an Observer that reports the state of the process as well as its events.
+type StatusObserver interface {
+	Observer
+
+	// Attach receives the Coordinator just before Open or Connect returns it, on the goroutine of that
+	// call. Events may arrive earlier. If the configuration is used again, so is Attach.
+	Attach(*Coordinator)
+}
+
 // A TracePropagator is an Observer that attaches the caller's trace context to a
 // request, so that waiters can link to the holder's trace. See Holder.Trace.
 type TracePropagator interface {

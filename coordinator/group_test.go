@@ -49,7 +49,7 @@ func TestRenewal_OutageAffectsOnlyItsGroup(t *testing.T) {
 				require.Equal(t, StateActive, affected.State())
 
 				outage(2*DefaultTTL, StateLost)
-				require.EqualValues(t, 1, bridge.Of(c).Counters().LostRenewalTimeout)
+				require.EqualValues(t, 1, bridge.AdminOf(c).Counters().LostRenewalTimeout)
 				require.Greater(t, mustAcquire(t, c, key1).Token(), affected.Token())
 			})
 		})
@@ -183,7 +183,7 @@ func TestAcquire_WaitsThroughOutage(t *testing.T) {
 					}
 					require.Empty(t, result)
 					require.GreaterOrEqual(t, c.Status().Requeues, 2*tt.requeues)
-					require.Zero(t, bridge.Of(c).Counters().LostRenewalTimeout)
+					require.Zero(t, bridge.AdminOf(c).Counters().LostRenewalTimeout)
 
 					require.NoError(t, holder.Release(t.Context()))
 					require.NoError(t, <-result)

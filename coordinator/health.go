@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
 	"slices"
 	"time"
 
@@ -211,34 +209,6 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 		err = fmt.Errorf("group %d: %w", g.id, err)
 	}
 	return &Error{"WaitReady", "", OutcomeNotApplied, err}
-}
-
-// LiveHandler returns a handler for a liveness probe. It responds to GET and HEAD
-// with 200 if Live returns nil, and otherwise with 503 and the error text.
-func (c *Coordinator) LiveHandler() http.Handler { return healthHandler(c.Live) }
-
-// StartedHandler returns a handler for a readiness probe. It is like LiveHandler but
-// calls Started. Do not use it for a probe that restarts the process.
-func (c *Coordinator) StartedHandler() http.Handler { return healthHandler(c.Started) }
-
-// ReadyHandler returns a handler that tells whether the process can take locks now. It is like
-// LiveHandler but calls Ready. Do not use it for a probe that restarts the process.
-func (c *Coordinator) ReadyHandler() http.Handler { return healthHandler(c.Ready) }
-
-func healthHandler(check func() error) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method != http.MethodGet && r.Method != http.MethodHead {
-			w.Header().Set("Allow", "GET, HEAD")
-			http.Error(w, "method not allowed", http.StatusMethodNotAllowed)
-			return
-		}
-		if err := check(); err != nil {
-			http.Error(w, err.Error(), http.StatusServiceUnavailable)
-			return
-		}
-		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-		_, _ = io.WriteString(w, "ok\n")
-	})
 }
 
 // pollsPerElection is how often WaitReady and WaitReconciled check for progress, per election

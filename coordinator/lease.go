@@ -150,6 +150,10 @@ func (l *Lease) Release(ctx context.Context) error {
 	return l.s.release(ctx)
 }
 
+// MarkInterrupted makes the lease's lock-delay apply even after Release, as it does after a panic in Do.
+// Call it if the work was aborted, so that its requests may still be on their way; see [WithLockDelay].
+func (l *Lease) MarkInterrupted() { l.s.markInterrupted() }
+
 // ReleaseAsync is like Release but does not wait for the commit.
 //
 // Later requests from this process are ordered after the release. Other processes
@@ -231,6 +235,9 @@ func (s *LeaseSet) EnsureRemaining(ctx context.Context, d time.Duration) error {
 // Release releases all keys; see [Lease.Release]. After a loss it releases the
 // remaining keys in the background and returns [ErrLeaseLost].
 func (s *LeaseSet) Release(ctx context.Context) error { return s.l.Release(ctx) }
+
+// MarkInterrupted is like [Lease.MarkInterrupted].
+func (s *LeaseSet) MarkInterrupted() { s.s.markInterrupted() }
 
 // ReleaseAsync is like Release but does not wait. See [Lease.ReleaseAsync].
 func (s *LeaseSet) ReleaseAsync() error { return s.l.ReleaseAsync() }

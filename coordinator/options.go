@@ -71,6 +71,10 @@ func accessOf(a statemachine.Access) Access {
 // A shared lease cannot be upgraded: release it, then acquire the key exclusively.
 func WithShared() AcquireOption { return func(o *acquireOptions) { o.shared = true } }
 
+// WithSingleHolder makes a request fail with [ErrInvalid] if another of its options allows several holders.
+// It is for code that passes on the options of its own callers, but relies on being the only holder.
+func WithSingleHolder() AcquireOption { return func(o *acquireOptions) { o.exclusive = true } }
+
 // WithSharedKeys is like [WithShared] for some keys of a multi-key request. The other keys
 // are locked exclusively. Each of keys must be part of the request.
 func WithSharedKeys(keys ...string) AcquireOption {
@@ -116,7 +120,8 @@ func WithMinHold(d time.Duration) AcquireOption {
 // resource that cannot check fencing tokens.
 //
 // An end is unclean if the lease is lost for any reason, including revocation and Close, or
-// if the function passed to Do panics. Releasing a held lease causes no delay.
+// if the function passed to Do panics. Releasing a held lease causes no delay, except after
+// [Lease.MarkInterrupted].
 //
 // d must be positive and at most 1 minute. Together with the TTL, it must not exceed
 // member.Config.MaxTTL, which leaves 45 seconds with the defaults. Clock drift,

@@ -31,7 +31,7 @@ const (
 )
 
 // Started returns nil once a rollout may go on to the next process. Use it as the readiness probe of
-// a service, with [Coordinator.StartedHandler]. It does not block.
+// a service; package observe serves it as /startedz. It does not block.
 //
 // A member has started when its own replicas vote and have caught up, however long that takes. It also
 // waits while a group replaces a lost voter, unless it has restarted as a voter of that group. A spare

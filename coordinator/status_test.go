@@ -3,8 +3,6 @@ package coordinator_test
 import (
 	"context"
 	"encoding/json"
-	"net/http"
-	"net/http/httptest"
 	"slices"
 	"testing"
 	"time"
@@ -127,39 +125,6 @@ func TestHealth_DuringShutdown(t *testing.T) {
 		require.NoError(t, harness.Receive(t, stopped))
 		require.ErrorIs(t, co.Ready(), coordinator.ErrClosed)
 		require.NoError(t, co.Live())
-	})
-}
-
-func TestHealth_Handlers(t *testing.T) {
-	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1)
-		co := n.Coordinator()
-		c.WaitFor(t, func() bool { return co.Ready() == nil })
-		handlers := map[string]http.Handler{"Live": co.LiveHandler(), "Ready": co.ReadyHandler()}
-		serve := func(name, method string) *httptest.ResponseRecorder {
-			resp := httptest.NewRecorder()
-			handlers[name].ServeHTTP(resp, httptest.NewRequest(method, "/any/path", nil))
-			return resp
-		}
-		for name := range handlers {
-			for _, method := range []string{http.MethodGet, http.MethodHead} {
-				resp := serve(name, method)
-				require.Equal(t, http.StatusOK, resp.Code, "%s %s", method, name)
-				require.Equal(t, "text/plain; charset=utf-8", resp.Header().Get("Content-Type"))
-				require.Equal(t, "ok\n", resp.Body.String()) // a real server omits the body for HEAD
-			}
-			for _, method := range []string{http.MethodPost, http.MethodPut, http.MethodDelete, http.MethodOptions, "get"} {
-				resp := serve(name, method)
-				require.Equal(t, http.StatusMethodNotAllowed, resp.Code, "%s %s", method, name)
-				require.Equal(t, "GET, HEAD", resp.Header().Get("Allow"))
-			}
-		}
-		n.Close()
-		resp := serve("Ready", http.MethodGet)
-		require.Equal(t, http.StatusServiceUnavailable, resp.Code)
-		require.Equal(t, co.Ready().Error()+"\n", resp.Body.String())
-		require.Equal(t, "text/plain; charset=utf-8", resp.Header().Get("Content-Type"))
-		require.Equal(t, http.StatusOK, serve("Live", http.MethodGet).Code)
 	})
 }
 

@@ -20,21 +20,21 @@ import (
 // responds within another 3 election timeouts, it returns [coordinator.ErrUnavailable]. As for
 // [coordinator.Coordinator.TryAcquire], these timeouts exclude the time to connect.
 func Describe(ctx context.Context, c *coordinator.Coordinator) (Cluster, error) {
-	status, stale, err := bridge.Of(c).Describe(ctx, "Describe")
+	status, stale, err := bridge.AdminOf(c).Describe(ctx, "Describe")
 	if err != nil {
 		return Cluster{}, err
 	}
-	return clusterInfo(bridge.Of(c).ClusterName(), status, stale), nil
+	return clusterInfo(bridge.AdminOf(c).ClusterName(), status, stale), nil
 }
 
 // DescribeLocal returns a member's last known state of the cluster, which is always marked Stale. It
 // performs no I/O and may be called after Close. On a client, it returns the zero value.
 func DescribeLocal(c *coordinator.Coordinator) Cluster {
-	status, ok := bridge.Of(c).DescribeLocal()
+	status, ok := bridge.AdminOf(c).DescribeLocal()
 	if !ok {
 		return Cluster{}
 	}
-	return clusterInfo(bridge.Of(c).ClusterName(), status, true)
+	return clusterInfo(bridge.AdminOf(c).ClusterName(), status, true)
 }
 
 // Cluster describes the members, the groups and the changes in progress. It is the result of

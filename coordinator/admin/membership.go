@@ -29,7 +29,7 @@ var (
 //   - [ErrUnsafeChange]: size is below max(3, member.Config.Replicas); see [RecoveryOptions] for a size of 1.
 //   - [coordinator.ErrPermissionDenied]: the caller is a client without an admin certificate.
 func Resize(ctx context.Context, c *coordinator.Coordinator, size int) error {
-	return bridge.Of(c).ChangeCatalog(ctx, "Resize", catalog.Change{Op: catalog.OpResize, Size: size})
+	return bridge.AdminOf(c).ChangeCatalog(ctx, "Resize", catalog.Change{Op: catalog.OpResize, Size: size})
 }
 
 // RemoveMember exchanges a member for a spare, as soon as there is one. [Cluster.Lookup] returns the ID for
@@ -40,7 +40,7 @@ func Resize(ctx context.Context, c *coordinator.Coordinator, size int) error {
 //   - [coordinator.ErrNotMember]: there is no such member, perhaps because of an earlier call.
 //   - [ErrUnsafeChange]: the cluster's size is 1.
 func RemoveMember(ctx context.Context, c *coordinator.Coordinator, id coordinator.NodeID) error {
-	return bridge.Of(c).ChangeCatalog(ctx, "RemoveMember", catalog.Change{Op: catalog.OpRemove, Node: catalog.NodeID(id)})
+	return bridge.AdminOf(c).ChangeCatalog(ctx, "RemoveMember", catalog.Change{Op: catalog.OpRemove, Node: catalog.NodeID(id)})
 }
 
 // SetAutoRepair turns automatic repair on or off for the whole cluster. It is on in a new cluster.
@@ -61,7 +61,7 @@ func SetAutoRepair(ctx context.Context, c *coordinator.Coordinator, enabled bool
 	if enabled {
 		op = catalog.OpEnableRepair
 	}
-	return bridge.Of(c).ChangeCatalog(ctx, "SetAutoRepair", catalog.Change{Op: op})
+	return bridge.AdminOf(c).ChangeCatalog(ctx, "SetAutoRepair", catalog.Change{Op: op})
 }
 
 // WaitReconciled blocks until [Describe] reports no pending step: every requested change has
@@ -72,7 +72,7 @@ func SetAutoRepair(ctx context.Context, c *coordinator.Coordinator, enabled bool
 // If ctx is done first, the error wraps [coordinator.ErrUnavailable] and the context's error, and
 // describes a pending step.
 func WaitReconciled(ctx context.Context, c *coordinator.Coordinator) error {
-	return bridge.Of(c).WaitReconciled(ctx, "WaitReconciled", func(status catalog.Status) string {
+	return bridge.AdminOf(c).WaitReconciled(ctx, "WaitReconciled", func(status catalog.Status) string {
 		pending := clusterInfo("", status, false).Pending
 		blocked := slices.IndexFunc(pending, func(p PendingStep) bool { return p.Blocked != "" })
 		return pending[max(0, blocked)].String()

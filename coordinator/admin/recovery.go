@@ -110,7 +110,7 @@ func PlanRecovery(ctx context.Context, c *coordinator.Coordinator, opts Recovery
 
 // ask makes one round, which delivers order unless that is nil. It fails if no process answers.
 func ask(ctx context.Context, c *coordinator.Coordinator, order *catalog.Order) (catalog.Round, error) {
-	client, err := bridge.Of(c).SeedsClient()
+	client, err := bridge.AdminOf(c).SeedsClient()
 	if err != nil {
 		return catalog.Round{}, err
 	}

@@ -29,5 +29,5 @@ type RaiseOptions struct {
 //   - [coordinator.ErrPermissionDenied]: c is a client without an admin certificate.
 //   - [coordinator.ErrUnavailable]: a group did not respond.
 func RaiseTokens(ctx context.Context, c *coordinator.Coordinator, above token.Token, opts RaiseOptions) error {
-	return bridge.Of(c).RaiseTokens(ctx, "RaiseTokens", protocol.TokenRaise{Counter: uint64(above), Force: opts.Force})
+	return bridge.AdminOf(c).RaiseTokens(ctx, "RaiseTokens", protocol.TokenRaise{Counter: uint64(above), Force: opts.Force})
 }

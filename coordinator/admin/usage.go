@@ -54,7 +54,7 @@ type Usage struct {
 // The read is not atomic: groups and members are read at different times. The cost depends on
 // the number of tenants and connections, and not on that of leases.
 func Clients(ctx context.Context, c *coordinator.Coordinator) ([]Usage, error) {
-	usage, err := bridge.Of(c).ReadUsage(ctx, "Clients")
+	usage, err := bridge.AdminOf(c).ReadUsage(ctx, "Clients")
 	if err != nil {
 		return nil, err
 	}

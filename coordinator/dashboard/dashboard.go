@@ -61,7 +61,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
@@ -82,8 +81,6 @@ type Options struct {
 // It shows the last Coordinator that was opened with it in its Observers, even after that
 // one is closed. An Observer that wraps a Dashboard must embed it.
 type Dashboard struct {
-	onOpen
-
 	options   Options
 	attached  atomic.Pointer[attachment]
 	scanCache scanCache
@@ -92,8 +89,6 @@ type Dashboard struct {
 	mu     sync.Mutex
 	recent recent
 }
-
-type onOpen = bridge.Seam[bridge.ObserverHooks[*coordinator.Coordinator]]
 
 // attachment records the Coordinator and the time at which it was opened.
 type attachment struct {
@@ -106,13 +101,11 @@ func (a *attachment) done() bool { return wait.IsClosed(a.node.Done()) }
 
 // New returns a Dashboard. Add it to the configuration's Observers before Open or Connect.
 func New(o Options) *Dashboard {
-	d := &Dashboard{options: o, limiter: newLimiter(), recent: newRecent()}
-	d.onOpen = bridge.NewSeam(bridge.ObserverHooks[*coordinator.Coordinator]{OnOpen: d.attach})
-	return d
+	return &Dashboard{options: o, limiter: newLimiter(), recent: newRecent()}
 }
 
-// attach sets the coordinator to display.
-func (d *Dashboard) attach(c *coordinator.Coordinator) {
+// Attach implements coordinator.StatusObserver. Open and Connect call it.
+func (d *Dashboard) Attach(c *coordinator.Coordinator) {
 	d.attached.Store(&attachment{c, time.Now()})
 }
 

@@ -301,7 +301,7 @@ func TestDashboard_Client(t *testing.T) {
 		for range 2 {
 			s.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name = "job" })
 		}
-		s.dashboard.attach(s.coordinator(2))
+		s.dashboard.Attach(s.coordinator(2))
 		require.Equal(t, []string{"Not connected to any member"}, titles(s.view("").Node.Problems))
 		_, _, html := get(s.dashboard, "")
 		require.Contains(t, section(html, "leases"), "Not available")
@@ -340,7 +340,7 @@ func TestDashboard_Membership(t *testing.T) {
 		}
 
 		// Remote group down.
-		s.dashboard.attach(s.coordinator(4))
+		s.dashboard.Attach(s.coordinator(4))
 		s.awaitView("", func(v overview) bool { return len(v.Leases.Rows) == 3 })
 		for node := 1; node <= 3; node++ {
 			s.Node(node).Kill()

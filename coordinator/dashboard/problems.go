@@ -64,7 +64,7 @@ func readHealth(ctx context.Context, a *attachment, now time.Time) health {
 		at:          now,
 		readyErr:    a.node.Ready(),
 		liveErr:     a.node.Live(),
-		unavailable: bridge.Of(a.node).UnavailableGroups(),
+		unavailable: bridge.AdminOf(a.node).UnavailableGroups(),
 		status:      a.node.Status(),
 		done:        a.done(),
 	}

@@ -336,7 +336,7 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	v.Node.Uptime = seconds(uptime)
 	if v.Totals != nil {
 		v.Hot = []hotKey{}
-		for _, k := range protocol.Hottest(bridge.Of(a.node).HotKeys(), hotShown) {
+		for _, k := range protocol.Hottest(bridge.AdminOf(a.node).HotKeys(), hotShown) {
 			v.Hot = append(v.Hot, hotKey{Key: k.Name, Requests: k.Weight, Busy: k.Busy})
 		}
 	}

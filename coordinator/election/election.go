@@ -24,7 +24,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -175,7 +174,7 @@ func isTemporary(err error) bool {
 }
 
 func (e *Election) options(value string) []coordinator.AcquireOption {
-	return append(slices.Clip(e.opts), bridge.Of(e.c).SingleHolder(), coordinator.WithMetadata(value))
+	return append(slices.Clip(e.opts), coordinator.WithSingleHolder(), coordinator.WithMetadata(value))
 }
 
 // begin reserves the Election for Campaign or Run.

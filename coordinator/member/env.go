@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
 )
 
@@ -38,8 +37,7 @@ func ConfigFromEnv() (Config, error) {
 	logger := slog.Default()
 	setting.WarnOfUnknownVariables(logger)
 	env := setting.Environment()
-	shared := bridge.Of(coordinator.ClientConfig{})
-	common := shared.ReadCommon(env)
+	common := opener.ReadCommon(env)
 	cfg := Config{
 		Dir:             readDir(env),
 		Storage:         Storage(env.String(setting.Storage)),
@@ -72,7 +70,7 @@ func ConfigFromEnv() (Config, error) {
 	}
 
 	complete := cfg.withDefaults()
-	shared.ValidateCommon(complete.common(), &env.Checker, complete.ElectionTimeout, complete.MaxTTL)
+	opener.ValidateCommon(complete.common(), &env.Checker, complete.ElectionTimeout, complete.MaxTTL)
 	complete.check(&env.Checker)
 	if len(env.Problems) > 0 {
 		return Config{}, invalidError("ConfigFromEnv", env.Problems)

@@ -15,7 +15,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
@@ -428,7 +427,7 @@ func TestConfigurationPage_MatchesCode(t *testing.T) {
 		setEnv(t, append(env, podEnv)...)
 		cfg, err := ConfigFromEnv()
 		require.NoError(t, err)
-		common := bridge.Of(cfg.common()).ValidateCommon(cfg.common(), new(setting.Checker), 0, 0)
+		common := opener.ValidateCommon(cfg.common(), new(setting.Checker), 0, 0)
 		cfg.TTL = common.TTL
 		cfg.Limits = common.Limits
 		cfg.Logger = nil

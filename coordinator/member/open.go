@@ -72,8 +72,7 @@ func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 		random := 1 + rand.N(catalog.NodeID(catalog.MaxNodeID))
 		node = cmp.Or(datadir.Node(cfg.Dir), hooks.From(ctx).Node, random)
 	}
-	common := cfg.common()
-	return bridge.Of(common).OpenMember(ctx, common, bridge.Member{
+	return opener.OpenMember(ctx, cfg.common(), bridge.Member{
 		Node:            node,
 		Name:            cfg.Name,
 		ElectionTimeout: cfg.ElectionTimeout,
@@ -84,6 +83,9 @@ func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 		},
 	})
 }
+
+// opener is the part of Open and ConfigFromEnv that members share with clients.
+var opener = bridge.DefaultOpener.(bridge.Opener[coordinator.ClientConfig, *coordinator.Coordinator])
 
 // openHost implements bridge.Member.OpenHost.
 func (c Config) openHost(ctx context.Context, node statemachine.NodeID, p bridge.Process) (bridge.Host, error) {

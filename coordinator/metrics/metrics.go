@@ -30,7 +30,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/token"
@@ -46,8 +45,6 @@ const namespace = "palisade"
 // must embed it for this to work. If several Coordinators share a Metrics, their events are
 // aggregated, and the status is that of the last one opened.
 type Metrics struct {
-	onOpen
-
 	acquires, holds, lateReleaseTimes                                     *prometheus.HistogramVec
 	releases, remaining, commits, applies, sizes, delays                  prometheus.Histogram
 	losses                                                                *prometheus.CounterVec
@@ -59,8 +56,6 @@ type Metrics struct {
 	mu    sync.Mutex
 	terms map[int]uint64 // highest term seen, by group
 }
-
-type onOpen = bridge.Seam[bridge.ObserverHooks[*coordinator.Coordinator]]
 
 // New returns a Metrics with all counters at zero.
 func New() *Metrics {
@@ -88,7 +83,6 @@ func New() *Metrics {
 		}, []string{"reason"}),
 		terms: make(map[int]uint64),
 	}
-	m.onOpen = bridge.NewSeam(bridge.ObserverHooks[*coordinator.Coordinator]{OnOpen: m.attach})
 	// Initialize all label values so that increase() detects the first event.
 	for result := coordinator.ResultOther; result <= coordinator.ResultClosed; result++ {
 		m.acquires.WithLabelValues(result.String())
@@ -235,9 +229,9 @@ func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
 // tick is the sampling interval for scheduling delay.
 const tick = time.Second
 
-// attach adds metrics that are read from c.Status at each scrape. It also starts
-// a goroutine that measures scheduling delay until c.Done is closed.
-func (m *Metrics) attach(c *coordinator.Coordinator) {
+// Attach implements coordinator.StatusObserver. Open and Connect call it. It adds metrics that are
+// read from c.Status at each scrape, and starts a goroutine that measures scheduling delay until c.Done is closed.
+func (m *Metrics) Attach(c *coordinator.Coordinator) {
 	m.attached.Store(&statusCollector{c})
 	go func() {
 		timer := time.NewTimer(tick)

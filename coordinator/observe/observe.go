@@ -99,7 +99,7 @@ func Install(observers *[]coordinator.Observer, o Options) *Handler {
 		return h
 	}
 	// Copies of a configuration share the slice's spare capacity.
-	*observers = append(slices.Clip(*observers), m, d, newObserver(h, o.Logs))
+	*observers = append(slices.Clip(*observers), m, d, &observer{handler: h, options: o.Logs})
 	return h
 }
 
@@ -140,13 +140,13 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case path == "/livez" && c == nil:
 		_, _ = io.WriteString(w, "ok\n")
 	case path == "/livez":
-		c.LiveHandler().ServeHTTP(w, r)
+		serveProbe(w, r, c.Live)
 	case (path == "/startedz" || path == "/readyz") && c == nil:
 		http.Error(w, "starting: Open or Connect has not returned yet", http.StatusServiceUnavailable)
 	case path == "/startedz":
-		c.StartedHandler().ServeHTTP(w, r)
+		serveProbe(w, r, c.Started)
 	case path == "/readyz":
-		c.ReadyHandler().ServeHTTP(w, r)
+		serveProbe(w, r, c.Ready)
 	case path == "/metrics":
 		h.exporter.ServeHTTP(w, r)
 	case strings.HasPrefix(path, dashboardPath+"/"):
@@ -160,20 +160,37 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// observer logs lock events, and gives the Coordinator to a Handler.
-type observer struct {
-	bridge.Seam[bridge.ObserverHooks[*coordinator.Coordinator]]
-	logs atomic.Value // coordinator.Observer; set by OnLogger
+// serveProbe responds to GET and HEAD with 200 if check returns nil, and otherwise with 503 and the error text.
+func serveProbe(w http.ResponseWriter, r *http.Request, check func() error) {
+	if r.Method != http.MethodGet && r.Method != http.MethodHead {
+		w.Header().Set("Allow", "GET, HEAD")
+		http.Error(w, "method not allowed", http.StatusMethodNotAllowed)
+		return
+	}
+	if err := check(); err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	_, _ = io.WriteString(w, "ok\n")
 }
 
-func newObserver(h *Handler, options logs.Options) *observer {
-	o := &observer{}
-	onLogger := func(logger *slog.Logger) {
-		o.logs.Store(logs.New(cmp.Or(logger, slog.Default()), options))
-	}
-	o.Seam = bridge.NewSeam(bridge.ObserverHooks[*coordinator.Coordinator]{OnLogger: onLogger, OnOpen: h.coordinator.Store})
-	return o
+// observer logs lock events, and gives the Coordinator to a Handler.
+type observer struct {
+	handler *Handler
+	options logs.Options
+	logs    atomic.Value // coordinator.Observer; set by SetLogger
 }
+
+var _ bridge.LoggerReceiver = (*observer)(nil)
+
+// SetLogger implements bridge.LoggerReceiver.
+func (o *observer) SetLogger(logger *slog.Logger) {
+	o.logs.Store(logs.New(cmp.Or(logger, slog.Default()), o.options))
+}
+
+// Attach implements coordinator.StatusObserver.
+func (o *observer) Attach(c *coordinator.Coordinator) { o.handler.coordinator.Store(c) }
 
 // Observe implements coordinator.Observer.
 func (o *observer) Observe(e coordinator.Event) {

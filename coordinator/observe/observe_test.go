@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -54,11 +53,35 @@ func newMember(t *testing.T, observers []coordinator.Observer) *locktest.Cluster
 }
 
 // duringOpen is an observer whose function runs inside Open.
-type duringOpen struct {
-	bridge.Seam[bridge.ObserverHooks[*coordinator.Coordinator]]
-}
+type duringOpen func()
+
+func (f duringOpen) SetLogger(*slog.Logger) { f() }
 
 func (duringOpen) Observe(coordinator.Event) {}
+
+func TestHandler_ProbeMethods(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var observers []coordinator.Observer
+		h := observe.Install(&observers, observe.Options{})
+		newMember(t, observers)
+		serve := func(method string) *httptest.ResponseRecorder {
+			response := httptest.NewRecorder()
+			h.ServeHTTP(response, httptest.NewRequest(method, "/livez", nil))
+			return response
+		}
+		for _, method := range []string{http.MethodGet, http.MethodHead} {
+			response := serve(method)
+			require.Equal(t, http.StatusOK, response.Code, method)
+			require.Equal(t, "text/plain; charset=utf-8", response.Header().Get("Content-Type"))
+			require.Equal(t, "ok\n", response.Body.String()) // a real server omits the body for HEAD
+		}
+		for _, method := range []string{http.MethodPost, http.MethodPut, http.MethodDelete, http.MethodOptions, "get"} {
+			response := serve(method)
+			require.Equal(t, http.StatusMethodNotAllowed, response.Code, method)
+			require.Equal(t, "GET, HEAD", response.Header().Get("Allow"))
+		}
+	})
+}
 
 func TestInstall_MemberProbes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -69,8 +92,7 @@ func TestInstall_MemberProbes(t *testing.T) {
 		require.Equal(t, http.StatusOK, get(h, "/dashboard/").Code)
 
 		var opening []probes
-		hooks := bridge.ObserverHooks[*coordinator.Coordinator]{OnLogger: func(*slog.Logger) { opening = append(opening, probe(h)) }}
-		observers = append(observers, duringOpen{bridge.NewSeam(hooks)})
+		observers = append(observers, duringOpen(func() { opening = append(opening, probe(h)) }))
 		cluster := newMember(t, observers)
 		awaitReady := func() {
 			t.Helper()

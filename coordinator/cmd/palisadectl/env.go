@@ -77,10 +77,13 @@ func (c *cli) readGlobalFlags() error {
 	return errors.Join(env.Problems...)
 }
 
+// opener reads the settings as coordinator.ClientConfigFromEnv does, but from flags as well.
+var opener = bridge.DefaultOpener.(bridge.Opener[coordinator.ClientConfig, *coordinator.Coordinator])
+
 // clientConfig returns the configuration that the global flags and their variables describe.
 func (c *cli) clientConfig(ctx context.Context) (coordinator.ClientConfig, error) {
 	env := setting.NewEnv(c.settingValue, c.settingName)
-	cfg := bridge.Of(coordinator.ClientConfig{}).ReadClient(ctx, env)
+	cfg := opener.ReadClient(ctx, env)
 	if err := errors.Join(env.Problems...); err != nil {
 		if c.usesCertificateOfMember() {
 			err = fmt.Errorf("%w\na member's certificate does not work here; if this is one, pass an administrator's with --cert and --key", err)

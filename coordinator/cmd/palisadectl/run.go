@@ -158,7 +158,7 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 	if errors.Is(err, coordinator.ErrPermissionDenied) && o.defaultTimes {
 		// A Go client that sets no TTL gets the longest that its policy allows. This command always
 		// sets one, because it times the signals by it.
-		if limit := bridge.Of(client).PolicyMaxTTL(); limit > 0 && limit < o.ttl {
+		if limit := bridge.AdminOf(client).PolicyMaxTTL(); limit > 0 && limit < o.ttl {
 			o.ttl = limit
 			o.grace = defaultGrace(limit)
 			lease, err = c.acquire(ctx, client, key, o)
@@ -170,7 +170,7 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 	killed := false
 	defer func() {
 		if killed {
-			bridge.Of(client).MarkInterrupted(lease) // Release would otherwise skip the lock-delay
+			lease.MarkInterrupted() // Release would otherwise skip the lock-delay
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(c.timeout, lease.Remaining()))
 		defer cancel()

@@ -16,7 +16,6 @@ import (
 	"github.com/go-co-op/gocron/v2"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 )
 
 const (
@@ -73,7 +72,7 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 	return &Locker{
 		c:      c,
 		prefix: prefix,
-		opts:   append(slices.Clone(opts), bridge.Of(c).SingleHolder(), coordinator.WithMinHold(hold)),
+		opts:   append(slices.Clone(opts), coordinator.WithSingleHolder(), coordinator.WithMinHold(hold)),
 		// A later grant could follow the end of another scheduler's hold for the same tick.
 		timeout: hold * 3 / 4,
 		runs:    map[string]*coordinator.Lease{},

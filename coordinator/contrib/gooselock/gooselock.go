@@ -13,7 +13,6 @@ import (
 	"github.com/pressly/goose/v3/lock"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 )
 
 // A Locker is a [lock.Locker] for goose.WithLocker. It is safe for concurrent use, and providers
@@ -41,7 +40,7 @@ var _ lock.Locker = (*Locker)(nil)
 // outage that a migration survives. WithShared, WithSharedKeys, WithPermits, WithRequestID and
 // WithCache make Lock fail.
 func New(c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOption) *Locker {
-	return &Locker{c: c, key: key, opts: append(slices.Clone(opts), bridge.Of(c).SingleHolder()), inUse: make(chan struct{}, 1)}
+	return &Locker{c: c, key: key, opts: append(slices.Clone(opts), coordinator.WithSingleHolder()), inUse: make(chan struct{}, 1)}
 }
 
 // Lock blocks until it has locked the key or ctx is done. It fails like

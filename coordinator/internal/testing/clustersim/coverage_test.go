@@ -130,7 +130,7 @@ func (c *coverage) add(path string, n uint64) {
 // addProcess adds the counters of a stopped process.
 func (c *coverage) addProcess(p *process) {
 	s := p.Coordinator.Status()
-	counters := bridge.Of(p.Coordinator).Counters()
+	counters := bridge.AdminOf(p.Coordinator).Counters()
 	c.add("leases lost to a renewal timeout", counters.LostRenewalTimeout)
 	c.add("leases lost to their max hold", counters.LostMaxHold)
 	c.add("waiters requeued", s.Requeues)

@@ -400,7 +400,7 @@ const (
 
 func (n *Node) Sample(_ Empty, s *Sample) error {
 	st := n.coord.Status()
-	counters := bridge.Of(n.coord).Counters()
+	counters := bridge.AdminOf(n.coord).Counters()
 	*s = Sample{
 		Client: n.config.Client, DiskLow: st.Member != nil && st.Member.DiskErr != nil, Requests: st.Requests,
 		Counters: map[string]uint64{

@@ -181,4 +181,4 @@ func (c *Cluster) WaitDropped(t testing.TB, node int) {
 }
 
 // Counters returns the counters of the node's current process.
-func (n *Node) Counters() bridge.Counters { return bridge.Of(n.Coordinator()).Counters() }
+func (n *Node) Counters() bridge.Counters { return bridge.AdminOf(n.Coordinator()).Counters() }

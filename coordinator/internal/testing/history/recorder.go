@@ -178,7 +178,7 @@ func (c *Client) FencedRead(resource string, t token.Token, read func() (string,
 // Revoke calls and records [coordinator.Coordinator.Revoke]. Every revocation of a recorded
 // lease must be recorded, or Check reports the holder's ErrRevoked as a violation.
 func (c *Client) Revoke(ctx context.Context, key string, t token.Token, reason string, opts ...coordinator.RevokeOption) error {
-	call := c.begin(Record{Kind: Revoke, Keys: []string{key}, Tokens: []token.Token{t}, EndDelay: bridge.Of(c.coordinator).EndsDelay(opts)})
+	call := c.begin(Record{Kind: Revoke, Keys: []string{key}, Tokens: []token.Token{t}, EndDelay: c.options().EndsDelay(opts)})
 	err := c.coordinator.Revoke(ctx, key, t, reason, opts...)
 	call.finish(err)
 	return err
@@ -246,11 +246,19 @@ type call struct {
 	number uint64
 }
 
+// optionReader reads options, which are opaque. The bridge.Admin of a Coordinator implements it.
+type optionReader interface {
+	ResolveOptions(keys []string, opts []coordinator.AcquireOption) (access []coordinator.Access, ttl, minHold, lockDelay time.Duration, cached, try bool)
+	EndsDelay([]coordinator.RevokeOption) bool
+}
+
+func (c *Client) options() optionReader { return bridge.AdminOf(c.coordinator).(optionReader) }
+
 // request describes an acquire. The keys must be sorted and distinct.
 func (c *Client) request(kind Kind, keys []string, opts []coordinator.AcquireOption) Record {
 	r := Record{Kind: kind, Keys: keys, Process: c.process}
 	var try bool
-	r.Access, r.TTL, r.MinHold, r.LockDelay, r.Cached, try = bridge.Of(c.coordinator).ResolveOptions(keys, opts)
+	r.Access, r.TTL, r.MinHold, r.LockDelay, r.Cached, try = c.options().ResolveOptions(keys, opts)
 	if try {
 		r.Kind = Try
 	}

@@ -115,7 +115,7 @@ func TestPartition_PermanentQuorumLoss(t *testing.T) {
 		require.NotZero(t, counters.RenewFailures)
 
 		// The node retries the release until it is closed.
-		c.WaitFor(t, func() bool { return bridge.Of(node).Counters().Retries > counters.Retries })
+		c.WaitFor(t, func() bool { return bridge.AdminOf(node).Counters().Retries > counters.Retries })
 		n.Close()
 		require.ErrorIs(t, lease.Release(harness.Context(t)), coordinator.ErrLeaseLost)
 	})
@@ -198,14 +198,14 @@ func TestPartition_LeaseSetLosesOneGroup(t *testing.T) {
 		require.NoError(t, err)
 		next := c.Node(2).StartAcquire(t, kept)
 		c.Node(2).WaitQueueLen(t, kept, 1)
-		losses, term := bridge.Of(node).Counters().LostRenewalTimeout, c.Node(3).GroupStatus(lost).Term
+		losses, term := bridge.AdminOf(node).Counters().LostRenewalTimeout, c.Node(3).GroupStatus(lost).Term
 
 		c.BlackHole(1, 3)
 		c.BlackHole(3, 1)
 		harness.Receive(t, set.Done())
 		<-set.AtRisk()
 		require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
-		require.Equal(t, losses+1, bridge.Of(node).Counters().LostRenewalTimeout)
+		require.Equal(t, losses+1, bridge.AdminOf(node).Counters().LostRenewalTimeout)
 		c.WaitDropped(t, 3)
 		for _, key := range []string{kept, lost} {
 			got, ok := set.Token(key)

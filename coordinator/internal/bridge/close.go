@@ -1,0 +1,28 @@
+package bridge
+
+import (
+	"time"
+)
+
+// Time limits for the steps of Coordinator.Close, from which member.Config.MaxCloseDuration
+// is derived.
+const (
+	// DrainTimeout is the time for the holders to release their leases.
+	DrainTimeout = time.Second
+	// HandoverElections is the time for a spare to replace a member, in election timeouts.
+	HandoverElections = 10
+	// CloseSessionElections is the time for closing the sessions, and ResignElections the time for
+	// transferring leadership. Both are in election timeouts.
+	CloseSessionElections = 2
+	ResignElections       = 1
+	// FlushTimeout is the time for the observers and the log handler to empty their queues.
+	FlushTimeout = time.Second
+	// storageStopTimeout is the time for stopping the replicas and closing their storage.
+	storageStopTimeout = 28 * time.Second
+)
+
+// StopTimeout returns how long Close waits for all of its steps together, except for those that
+// DrainTimeout and FlushTimeout bound.
+func StopTimeout(election time.Duration) time.Duration {
+	return (CloseSessionElections+ResignElections)*election + storageStopTimeout
+}
