@@ -237,7 +237,7 @@ func (s *LeaseSet) EnsureRemaining(ctx context.Context, d time.Duration) error {
 func (s *LeaseSet) Release(ctx context.Context) error { return s.l.Release(ctx) }
 
 // MarkInterrupted is like [Lease.MarkInterrupted].
-func (s *LeaseSet) MarkInterrupted() { s.s.markInterrupted() }
+func (s *LeaseSet) MarkInterrupted() { s.l.MarkInterrupted() }
 
 // ReleaseAsync is like Release but does not wait. See [Lease.ReleaseAsync].
 func (s *LeaseSet) ReleaseAsync() error { return s.l.ReleaseAsync() }
