@@ -1,148 +1,172 @@
 package statemachine
 
 import (
-	"encoding/binary"
+	"bytes"
+	"errors"
 	"fmt"
+	"io"
+
+	"github.com/vmihailenco/msgpack/v5"
+	"github.com/vmihailenco/msgpack/v5/msgpcode"
 )
 
-// Batches and snapshots are sequences of the following values, without tags:
+// A batch or snapshot is a sequence of MessagePack values. The library encodes a struct as an array
+// of its exported fields, in which those of an embedded struct take its place. Adding, removing or
+// moving a field of an encoded struct therefore changes the format. The golden tests detect that.
+
+// Limits on one value. They decide which log entries are valid, so changing one requires a new
+// batch format.
+const (
+	maxDepth       = 8 // of nested arrays
+	maxArrayLen    = max(MaxClaims, MaxHolding, MaxNonces, MaxRevoked)
+	maxStringBytes = MaxCatalogBytes
+)
+
+// checkValue checks the lengths and the depth of the first value in data, and returns the bytes that
+// follow it. depth is the number of arrays that enclose the value.
 //
-//	uint  a varint of package encoding/binary, in its shortest form
-//	int   a signed varint, likewise
-//	bool  the uint 0 or 1
-//	bin   a uint, followed by that many bytes
-
-// writer appends values to a buffer.
-type writer struct {
-	buf []byte
-	err error // first error
-}
-
-func (w *writer) setErr(err error) {
-	if w.err == nil {
-		w.err = err
+// The library trusts its input. Given five bytes that announce an array of four billion claims, it
+// allocates them all, and it skips nested arrays by recursion. Neither running out of memory nor a
+// stack overflow can be recovered from, so one log entry would crash every replica, and again after
+// each restart. A value that passes this check is entirely present, and has only the types that
+// the encoder writes.
+func checkValue(data []byte, depth int) (rest []byte, err error) {
+	if len(data) == 0 {
+		return nil, io.ErrUnexpectedEOF
 	}
-}
-
-func (w *writer) uint(n uint64) { w.buf = binary.AppendUvarint(w.buf, n) }
-func (w *writer) int(n int64)   { w.buf = binary.AppendVarint(w.buf, n) }
-
-func (w *writer) bool(b bool) {
-	if b {
-		w.uint(1)
-	} else {
-		w.uint(0)
+	code, rest := data[0], data[1:]
+	var length uint64
+	switch {
+	case msgpcode.IsFixedNum(code), code == msgpcode.Nil, code == msgpcode.False, code == msgpcode.True:
+		return rest, nil
+	case code >= msgpcode.Uint8 && code <= msgpcode.Uint64:
+		_, rest, err = cutUint(rest, 1<<(code-msgpcode.Uint8))
+		return rest, err
+	case code >= msgpcode.Int8 && code <= msgpcode.Int64:
+		_, rest, err = cutUint(rest, 1<<(code-msgpcode.Int8))
+		return rest, err
+	case msgpcode.IsFixedArray(code):
+		return checkArray(rest, uint64(code&msgpcode.FixedArrayMask), depth)
+	case code == msgpcode.Array16:
+		if length, rest, err = cutUint(rest, 2); err != nil {
+			return nil, err
+		}
+		return checkArray(rest, length, depth)
+	case msgpcode.IsFixedString(code):
+		length = uint64(code & msgpcode.FixedStrMask)
+	case code >= msgpcode.Str8 && code <= msgpcode.Str32:
+		length, rest, err = cutUint(rest, 1<<(code-msgpcode.Str8))
+	case code == msgpcode.Bin8:
+		length, rest, err = cutUint(rest, 1)
+	default:
+		return nil, fmt.Errorf("unexpected MessagePack code %#x", code)
 	}
+	switch {
+	case err != nil:
+		return nil, err
+	case length > maxStringBytes:
+		return nil, fmt.Errorf("string has %d bytes, limit is %d", length, maxStringBytes)
+	case length > uint64(len(rest)):
+		return nil, io.ErrUnexpectedEOF
+	}
+	return rest[length:], nil
 }
 
-// bin writes s, or records an error if it is longer than limit.
-func (w *writer) bin(field, s string, limit int) {
-	if len(s) > limit {
-		w.setErr(fmt.Errorf("statemachine: %s has %d bytes, limit is %d", field, len(s), limit))
+// checkArray is like checkValue for the elements of an array.
+func checkArray(data []byte, length uint64, depth int) (rest []byte, err error) {
+	if length > maxArrayLen {
+		return nil, fmt.Errorf("array has %d elements, limit is %d", length, maxArrayLen)
+	}
+	if depth == maxDepth {
+		return nil, errors.New("arrays are nested too deeply")
+	}
+	for range length {
+		if data, err = checkValue(data, depth+1); err != nil {
+			return nil, err
+		}
+	}
+	return data, nil
+}
+
+// cutUint splits data into a big-endian number of the given size and the rest.
+func cutUint(data []byte, size int) (n uint64, rest []byte, err error) {
+	if len(data) < size {
+		return 0, nil, io.ErrUnexpectedEOF
+	}
+	for _, b := range data[:size] {
+		n = n<<8 | uint64(b)
+	}
+	return n, data[size:], nil
+}
+
+// encoder appends values to a buffer. After the first error, it does nothing.
+type encoder struct {
+	buf     *bytes.Buffer
+	msgpack *msgpack.Encoder
+	err     error
+}
+
+func newEncoder(dst []byte) *encoder {
+	buf := bytes.NewBuffer(dst)
+	e := &encoder{buf: buf, msgpack: msgpack.NewEncoder(buf)}
+	e.msgpack.UseArrayEncodedStructs(true)
+	e.msgpack.UseCompactInts(true)
+	return e
+}
+
+// encode appends v. It records an error if a decoder would refuse the result.
+func (e *encoder) encode(v any) {
+	if e.err != nil {
 		return
 	}
-	w.uint(uint64(len(s)))
-	w.buf = append(w.buf, s...)
-}
-
-// count writes an element count, or records an error if it exceeds limit.
-func (w *writer) count(field string, n, limit int) {
-	if n > limit {
-		w.setErr(fmt.Errorf("statemachine: %d %s, limit is %d", n, field, limit))
-		return
-	}
-	w.uint(uint64(n))
-}
-
-// reader decodes values from untrusted bytes. It accepts only the canonical encoding that writer
-// produces. After the first error, all reads return zero values.
-type reader struct {
-	data []byte // the unread part of the input, or of the current command body
-	err  error
-	// claimBuf, if not nil, is reused for decoded claims.
-	claimBuf []Claim
-}
-
-func (r *reader) fail(format string, args ...any) {
-	if r.err == nil {
-		r.err = fmt.Errorf("%w: %s", ErrMalformed, fmt.Sprintf(format, args...))
+	start := e.buf.Len()
+	if e.err = e.msgpack.Encode(v); e.err == nil {
+		_, e.err = checkValue(e.buf.Bytes()[start:], 0)
 	}
 }
 
-// rest returns the number of unread bytes.
-func (r *reader) rest() int { return len(r.data) }
-
-// end records an error unless all bytes have been read.
-func (r *reader) end(what string) {
-	if r.rest() > 0 {
-		r.fail("%s: %d trailing bytes", what, r.rest())
-	}
+// decoder reads values from untrusted bytes.
+type decoder struct {
+	data    []byte
+	unread  *bytes.Reader // of data; the library does not read ahead in it
+	msgpack *msgpack.Decoder
 }
 
-// take consumes n bytes. The caller must check that they are available.
-func (r *reader) take(n int) []byte {
-	taken := r.data[:n]
-	r.data = r.data[n:]
-	return taken
+func newDecoder(data []byte) *decoder {
+	unread := bytes.NewReader(data)
+	return &decoder{data: data, unread: unread, msgpack: msgpack.NewDecoder(unread)}
 }
 
-// byte reads one raw byte.
-func (r *reader) byte(field string) byte {
-	if r.rest() == 0 {
-		r.fail("%s: unexpected end of input", field)
+// more reports whether any bytes are left.
+func (d *decoder) more() bool { return d.unread.Len() > 0 }
+
+// decode stores the next value in what v points to, or skips it if v is nil. The result does not
+// alias the input.
+func (d *decoder) decode(v any) (err error) {
+	// Recovering is safe here because decoding modifies no state of the machine.
+	defer func() {
+		if cause := recover(); cause != nil {
+			err = fmt.Errorf("decoder panicked: %v", cause)
+		}
+	}()
+	if _, err := checkValue(d.data[len(d.data)-d.unread.Len():], 0); err != nil {
+		return err
 	}
-	if r.err != nil {
-		return 0
+	switch v := v.(type) {
+	case nil:
+		return d.msgpack.Skip()
+	case *Acquire:
+		return decodeAcquire(d.msgpack, v)
+	case *requestRecord:
+		return decodeRequestRecord(d.msgpack, v)
 	}
-	return r.take(1)[0]
+	return d.msgpack.Decode(v)
 }
 
-func (r *reader) uint(field string) uint64 { return readVarint(r, field, binary.Uvarint) }
-func (r *reader) int(field string) int64   { return readVarint(r, field, binary.Varint) }
-func (r *reader) bool(field string) bool   { return r.uintUpTo(field, 1) == 1 }
-
-func readVarint[T uint64 | int64](r *reader, field string, decode func([]byte) (T, int)) T {
-	n, size := decode(r.data)
-	switch {
-	case r.err != nil:
-	case size == 0:
-		r.fail("%s: unexpected end of input", field)
-	case size < 0:
-		r.fail("%s: exceeds 64 bits", field)
-	case size > 1 && r.data[size-1] == 0: // the last byte has the highest bits
-		r.fail("%s: not in its shortest form", field)
-	default:
-		r.take(size)
-		return n
+// end returns an error unless all bytes have been read.
+func (d *decoder) end() error {
+	if d.more() {
+		return fmt.Errorf("%d trailing bytes", d.unread.Len())
 	}
-	return 0
-}
-
-func (r *reader) uintUpTo(field string, limit uint64) uint64 {
-	n := r.uint(field)
-	if n > limit {
-		r.fail("%s: %d, limit is %d", field, n, limit)
-	}
-	return n
-}
-
-// bin reads a bin of at most limit bytes. The result is a copy.
-func (r *reader) bin(field string, limit int) string { return string(r.bytes(field, limit)) }
-
-// bytes is like bin, but the result is a part of the input.
-func (r *reader) bytes(field string, limit int) []byte { return r.take(r.count(field, limit, 1)) }
-
-// count reads an element count and checks that the remaining input could hold
-// that many elements of minSize bytes. The result is safe to use for allocation.
-func (r *reader) count(field string, limit, minSize int) int {
-	n := r.uint(field)
-	switch {
-	case n > uint64(limit):
-		r.fail("%s: %d, limit is %d", field, n, limit)
-	case int(n)*minSize > r.rest():
-		r.fail("%s: %d in %d bytes", field, n, r.rest())
-	default:
-		return int(n)
-	}
-	return 0
+	return nil
 }

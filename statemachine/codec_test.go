@@ -3,11 +3,12 @@ package statemachine
 import (
 	"bufio"
 	"bytes"
-	"encoding/binary"
 	"encoding/hex"
+	"maps"
 	"math"
 	"os"
 	"path/filepath"
+	"reflect"
 	"runtime"
 	"slices"
 	"strings"
@@ -22,7 +23,7 @@ import (
 
 var sampleOwner = Owner{0: 0xab, 15: 0xcd}
 
-var sampleLock = DetachedLock{"a", 1 << 53, Digest{0: 0x12, 15: 0x34}}
+var sampleLock = DetachedLock{"a", token.Max, Digest{0: 0x12, 15: 0x34}}
 
 var sampleOptions = Options{
 	Permits: 2, Capacity: math.MaxUint32, MinHold: MaxMinHold, LockDelay: MaxLockDelay,
@@ -59,9 +60,9 @@ func sampleBatches() map[string]Batch {
 			Deny{1, Denial{Right: RightLock, Claim: MaxClaims - 1}}, Deny{2, Denial{Right: RightTTL, Limit: int64(time.Minute)}},
 		}},
 		"control_timers": {Commands: []Command{
-			AdvanceTimer{Timer{leaseID(300, 70000), 1 << 53, TimerMinHold}, time.Hour, 3},
+			AdvanceTimer{Timer{leaseID(300, 70000), token.Max, TimerMinHold}, time.Hour, 3},
 			AdvanceTimer{Timer: Timer{Kind: TimerRevoke}}, AdvanceTimer{Timer: Timer{Kind: TimerLockDelay}},
-			Revoke{"a", 1 << 53, Revocation{"node 1", "stuck"}, true},
+			Revoke{"a", token.Max, Revocation{"node 1", "stuck"}, true}, Resume{Key: "a"},
 		}},
 		"control_detached": {Commands: []Command{
 			Detach{sampleLock, leaseID(300, 70000), sampleOwner, time.Hour}, ExtendDetached{sampleLock, time.Minute}, ReleaseDetached{sampleLock},
@@ -82,6 +83,15 @@ func encoded(t testing.TB, b Batch) []byte {
 	return data
 }
 
+// pack encodes a sequence of values without checking them.
+func pack(values ...any) []byte {
+	e := newEncoder(nil)
+	if err := e.msgpack.EncodeMulti(values...); err != nil {
+		panic(err)
+	}
+	return e.buf.Bytes()
+}
+
 func TestBatch_RoundTrip(t *testing.T) {
 	for name, b := range sampleBatches() {
 		t.Run(name, func(t *testing.T) {
@@ -96,14 +106,6 @@ func TestBatch_RoundTrip(t *testing.T) {
 			require.Equal(t, append([]byte("before"), data...), appended)
 		})
 	}
-	t.Run("empty slices become nil", func(t *testing.T) {
-		got, err := DecodeBatch(encoded(t, Batch{Commands: []Command{Acquire{Claims: []Claim{}}}}))
-		require.NoError(t, err)
-		require.Equal(t, Batch{Commands: []Command{Acquire{}}}, got)
-		got, err = DecodeBatch(encoded(t, Batch{Commands: []Command{}}))
-		require.NoError(t, err)
-		require.Equal(t, Batch{}, got)
-	})
 	t.Run("does not alias input", func(t *testing.T) {
 		data := encoded(t, sampleBatches()["session"])
 		got, err := DecodeBatch(data)
@@ -129,17 +131,14 @@ func TestAppendBatch_Errors(t *testing.T) {
 		many.Commands[i] = Acquire{Metadata: strings.Repeat("m", MaxMetadataBytes)}
 	}
 	for text, b := range map[string]Batch{
-		"command 0: statemachine: key has 513 bytes, limit is 512":        one(Acquire{Claims: claims(strings.Repeat("k", MaxKeyBytes+1))}),
-		"command 0: statemachine: metadata has 1025 bytes, limit is 1024": one(Acquire{Metadata: strings.Repeat("m", MaxMetadataBytes+1)}),
-		"command 0: statemachine: trace has 129 bytes, limit is 128":      one(Acquire{Trace: strings.Repeat("t", MaxTraceBytes+1)}),
-		"command 0: statemachine: request id has 129 bytes, limit is 128": one(Acquire{RequestID: strings.Repeat("r", MaxRequestIDBytes+1)}),
-		"command 0: statemachine: 129 claims, limit is 128":               one(Acquire{Claims: make([]Claim, MaxClaims+1)}),
-		"statemachine: 4097 commands, limit is 4096":                      {Commands: make([]Command, MaxCommands+1)},
+		"command 0: array has 129 elements, limit is 128":                 one(Acquire{Claims: make([]Claim, MaxClaims+1)}),
+		"encode batch: array has 129 elements":                            {Nonces: make([]Nonce, MaxNonces+1)},
+		"4097 commands, limit is 4096":                                    {Commands: make([]Command, MaxCommands+1)},
 		"command 0: <nil> is not a command":                               one(nil),
 		"command 0: *statemachine.CloseSession is not a command":          one(&CloseSession{}),
 		"command 0: unknown command with the known code 1 and version 1":  one(Unknown{Code: 1, Version: 1}),
 		"command 0: unknown command with the known code 99 and version 0": one(Unknown{Code: 99}),
-		"catalog has 2097153 bytes, limit is 2097152":                     one(SetCatalog{Data: strings.Repeat("c", MaxCatalogBytes+1)}),
+		"string has 2097153 bytes, limit is 2097152":                      one(SetCatalog{Data: strings.Repeat("c", MaxCatalogBytes+1)}),
 		"limit is 4194304": many,
 	} {
 		dst := []byte("before")
@@ -170,7 +169,7 @@ func TestDecodeBatch_Errors(t *testing.T) {
 	t.Run("newer format", func(t *testing.T) {
 		data := bytes.Clone(good)
 		data[0] = batchFormat + 1
-		requireMalformed(t, data, "batch format 2, this binary supports 1")
+		requireMalformed(t, data, "format 2, this binary supports 1")
 		_, err := DecodeBatch(data)
 		require.ErrorIs(t, err, ErrUnsupportedVersion)
 		data[0] = 0
@@ -181,88 +180,92 @@ func TestDecodeBatch_Errors(t *testing.T) {
 		requireMalformed(t, make([]byte, MaxBatchBytes+1), "batch of 4194305 bytes")
 	})
 
-	head := encoded(t, Batch{Session: 1, Number: 1})
-	head = head[:len(head)-2] // strip the counts of commands and nonces
-	with := func(tail ...byte) []byte { return append(bytes.Clone(head), tail...) }
-	command := func(code, version byte, body ...byte) []byte {
-		return slices.Concat(head, []byte{1, code, version, byte(len(body))}, body, []byte{0})
+	// command returns a batch with one command, whose struct is given as bytes.
+	command := func(code, version int, body ...byte) []byte {
+		return append(pack(batchFormat, batchHeader{Commands: 1}, code, version), body...)
 	}
+	const resume, unknown = 14, 99
+	const array1, array16, array32, str32, map1 = 0x91, 0xdc, 0xdd, 0xdb, 0x81
+	nested := func(depth int) []byte { return append(bytes.Repeat([]byte{array1}, depth), 0) }
 	for name, c := range map[string]struct {
 		data []byte
 		text string
 	}{
-		"count exceeds input":   {binary.AppendUvarint(with(), 4096), "commands: 4096 in 0 bytes"},
-		"too many commands":     {binary.AppendUvarint(with(), 4097), "commands: 4097, limit is 4096"},
-		"64-bit count":          {binary.AppendUvarint(with(), math.MaxUint64), "limit is 4096"},
-		"integer overflow":      {with(bytes.Repeat([]byte{0xff}, 11)...), "commands: exceeds 64 bits"},
-		"overlong integer":      {with(0x80, 0, 0), "commands: not in its shortest form"},
-		"overlong signed":       {command(codeExpire, 1, 1, 1, 0x81, 0), "TTL: not in its shortest form"},
-		"body exceeds input":    {with(1, codeRelease, 1, 100), "command body: 100 in 0 bytes"},
-		"long body":             {command(codeCancel, 1, 5, 6), "command body: 1 trailing bytes"},
-		"short body":            {command(codeCancel, 1), "seq: unexpected end of input"},
-		"integer overruns body": {with(1, codeCancel, 1, 1, 0x80, 1), "seq: unexpected end of input"},
-		"string overruns body":  {with(1, codeResume, 1, 1, 3, 'a', 'b', 'c'), "key: 3 in 0 bytes"},
-		"unexpected body":       {command(codeCloseSession, 1, 0), "command body: 1 trailing bytes"},
-		"version zero":          {command(codeCloseSession, 0), "command version 0"},
-		"client name too long":  {command(codeOpenSession, 1, slices.Concat([]byte{16}, sampleOwner[:], []byte{0, 0x81, 1})...), "client: 129, limit is 128"},
-		"invalid bool":          {command(codeAcquire, 1, 1, 2), "wait: 2, limit is 1"},
-		"request ID too long":   {command(codeAcquire, 1, 1, 0, 1, 0, 0x81, 1), "request id: 129, limit is 128"},
-		"claims exceed input":   {command(codeAcquire, 1, 1, 0, 1, 0, 0, 0, 0, 0, 2, 1, 0), "claims: 2 in 2 bytes"},
-		"too many claims":       {command(codeAcquire, 1, 1, 0, 1, 0, 0, 0, 0, 0, 0x81, 1), "claims: 129, limit is 128"},
-		"mode overflow":         {command(codeAcquire, 1, 1, 0, 1, 0, 0, 0, 0, 0, 1, 0x80, 2, 0), "mode: 256"},
-		"nonces exceed input":   {with(0, 1, 0, 0, 0), "nonces: 1 in 3 bytes"},
-		"short owner":           {[]byte{batchFormat, 1, 1, 0, 1, 0, 0, 0}, "owner: 1 bytes, expected 16"},
-		"extra command":         {append(command(codeCloseSession, 1), codeCloseSession, 1, 0), "batch: 2 trailing bytes"},
-		"truncated unknown":     {with(1, 99, 1, 100, 0), "command body: 100 in 1 bytes"},
+		"count exceeds input":  {pack(batchFormat, batchHeader{Commands: MaxCommands}), "command 0: unexpected EOF"},
+		"too many commands":    {pack(batchFormat, batchHeader{Commands: MaxCommands + 1}), "4097 commands, limit is 4096"},
+		"too many nonces":      {pack(batchFormat, batchHeader{Nonces: make([]Nonce, MaxNonces+1)}), "array has 129 elements"},
+		"too many claims":      {command(1, 1, pack(Acquire{Claims: make([]Claim, MaxClaims+1)})...), "array has 129 elements"},
+		"array exceeds input":  {command(unknown, 1, array16, 0, 100, 0), "unexpected EOF"},
+		"32-bit array":         {command(unknown, 1, array32, 0xff, 0xff, 0xff, 0xff), "unexpected MessagePack code 0xdd"},
+		"string exceeds input": {command(resume, 1, array1, str32, 0, 1, 0, 0), "unexpected EOF"},
+		"string too long":      {command(resume, 1, array1, str32, 0xff, 0xff, 0xff, 0xff), "string has 4294967295 bytes"},
+		"too deep":             {command(unknown, 1, nested(maxDepth+1)...), "nested too deeply"},
+		"struct as map":        {command(resume, 1, append([]byte{map1}, pack("Key", "k")...)...), "unexpected MessagePack code 0x81"},
+		"extra field":          {command(resume, 1, pack([]string{"k", "k"})...), "number of fields"},
+		"short Acquire":        {command(1, 1, array1, 1), "struct has 1 fields"},
+		"wrong type":           {command(resume, 1, array1, 7), "decoding string"},
+		"version zero":         {command(resume, 0, pack(Resume{})...), "command 0: version 0"},
 	} {
 		t.Run(name, func(t *testing.T) { requireMalformed(t, c.data, c.text) })
 	}
 
-	t.Run("unknown body is skipped", func(t *testing.T) {
-		got, err := DecodeBatch(command(99, 1, 0xff, 0xfe, 0xc1))
+	t.Run("unknown struct is skipped", func(t *testing.T) {
+		got, err := DecodeBatch(command(unknown, 1, nested(maxDepth)...))
 		require.NoError(t, err)
-		require.Equal(t, []Command{Unknown{Code: 99, Version: 1}}, got.Commands)
-		got, err = DecodeBatch(command(codeRelease, byte(CurrentVersion)+1, 0xc1, 0xc1))
+		require.Equal(t, []Command{Unknown{Code: unknown, Version: 1}}, got.Commands)
+		got, err = DecodeBatch(command(resume, int(CurrentVersion)+1, array1, 7))
 		require.NoError(t, err)
-		require.Equal(t, []Command{Unknown{Code: codeRelease, Version: CurrentVersion + 1}}, got.Commands)
+		require.Equal(t, []Command{Unknown{Code: resume, Version: CurrentVersion + 1}}, got.Commands)
 	})
 }
 
-// A new command must be added to headerOf, the encoder and the decoder.
-func TestBatch_AllCommandsHaveCodes(t *testing.T) {
-	seen := make(map[commandHeader]bool)
-	for _, c := range []Command{
-		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, OpenSession{}, Upgrade{}, SetCatalog{},
-		AdvanceTimer{}, Revoke{}, ConfirmUse{}, Deny{}, Resume{}, Detach{}, ExtendDetached{}, ReleaseDetached{},
-	} {
-		f, ok := headerOf(c)
-		require.True(t, ok, "%T", c)
-		require.True(t, decodable(f), "%T", c)
-		require.False(t, seen[f], "%T has the code of another command", c)
-		seen[f] = true
-		got, err := DecodeBatch(encoded(t, Batch{Commands: []Command{c}}))
-		require.NoError(t, err)
-		require.Equal(t, []Command{c}, got.Commands)
+// AppendBatch leaves an Acquire to the library, so TestBatch_RoundTrip covers that.
+func TestFields_MatchStructEncoding(t *testing.T) {
+	type plainRecord requestRecord // has no EncodeMsgpack
+	m := sampleMachine(t)
+	requests := m.sortedDelays()
+	for _, s := range m.sessions {
+		requests = slices.AppendSeq(requests, s.all())
 	}
-	for code := range uint64(20) {
-		for version := range CurrentVersion + 2 {
-			f := commandHeader{code, version}
-			require.Equal(t, seen[f], decodable(f), "%+v", f)
-		}
+	for _, r := range requests {
+		var rec, decoded requestRecord
+		rec.set(r)
+		data := pack(plainRecord(rec))
+		require.Equal(t, data, pack(&rec))
+		require.NoError(t, newDecoder(data).decode(&decoded))
+		require.Equal(t, rec, decoded)
 	}
 }
 
-func TestDecodeBatch_BoundsAllocation(t *testing.T) {
-	data := encoded(t, Batch{})
-	data = binary.AppendUvarint(data[:len(data)-2], MaxCommands) // declares 4096 commands but contains none
-	const runs = 1000
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	for range runs {
-		_, _ = DecodeBatch(data)
+// Without a sample, no golden file would notice a change to the struct of a command.
+func TestSampleBatches_HaveAllCommands(t *testing.T) {
+	missing := maps.Clone(commandHeaders)
+	require.Len(t, missing, len(commandTypes), "a command has two codes")
+	for _, b := range sampleBatches() {
+		for _, c := range b.Commands {
+			delete(missing, reflect.TypeOf(c))
+		}
 	}
-	runtime.ReadMemStats(&after)
-	require.Less(t, (after.TotalAlloc-before.TotalAlloc)/runs, uint64(4096))
+	require.Empty(t, missing)
+}
+
+func TestDecodeBatch_BoundsAllocation(t *testing.T) {
+	acquire := pack(batchFormat, batchHeader{Commands: 1}, 1, 1)
+	fields := pack(Acquire{})[:3] // the header of the array
+	for name, data := range map[string][]byte{
+		"absent commands": pack(batchFormat, batchHeader{Commands: MaxCommands}),
+		"absent claims":   slices.Concat(acquire, fields, pack(1), []byte{0xdc, 0xff, 0xff}),
+		"absent key":      slices.Concat(acquire, fields, pack(1), []byte{0x91, 0x92, 0xdb, 0, 0x10, 0, 0}),
+	} {
+		const runs = 1000
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		for range runs {
+			_, _ = DecodeBatch(data)
+		}
+		runtime.ReadMemStats(&after)
+		require.Less(t, (after.TotalAlloc-before.TotalAlloc)/runs, uint64(4096), name)
+	}
 }
 
 // golden returns the path of a golden file for format 1.
@@ -296,7 +299,7 @@ func TestGolden_Snapshot(t *testing.T) {
 	require.Equal(t, m.Snapshot(), loaded.Snapshot())
 }
 
-// sampleMachine returns a machine that uses every record kind and field.
+// sampleMachine returns a machine that uses every field of a snapshot.
 func sampleMachine(t testing.TB) *Machine {
 	m := New(Bootstrap{Group: 7})
 	open := func(index Index, c OpenSession) {

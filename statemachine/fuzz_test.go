@@ -1,7 +1,7 @@
 package statemachine
 
 import (
-	"slices"
+	"fmt"
 	"testing"
 	"time"
 
@@ -10,9 +10,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// FuzzDecodeBatch checks that the decoder never panics and that accepted input
-// re-encodes to the same bytes, except for the bodies of unknown commands and for
-// invalid modes.
+// FuzzDecodeBatch checks that the decoder never panics, and that an accepted batch survives a
+// round trip.
 func FuzzDecodeBatch(f *testing.F) {
 	for _, b := range sampleBatches() {
 		f.Add(encoded(f, b))
@@ -25,16 +24,9 @@ func FuzzDecodeBatch(f *testing.F) {
 			return
 		}
 		again, err := AppendBatch(nil, b)
-		require.NoError(t, err)
-		known := true
-		for _, c := range b.Commands {
-			a, _ := c.(Acquire)
-			if _, unknown := c.(Unknown); unknown || slices.ContainsFunc(a.Claims, func(c Claim) bool { return c.Mode == 0 }) {
-				known = false
-			}
-		}
-		if known {
-			require.Equal(t, data, again)
+		if err != nil { // short forms, such as nil for a struct, grow
+			require.ErrorContains(t, err, fmt.Sprint("limit is ", MaxBatchBytes))
+			return
 		}
 		decoded, err := DecodeBatch(again)
 		require.NoError(t, err)
@@ -42,37 +34,20 @@ func FuzzDecodeBatch(f *testing.F) {
 	})
 }
 
-// FuzzDecodeRecord checks that the decoder never panics and that an accepted
-// record re-encodes to the same bytes.
-func FuzzDecodeRecord(f *testing.F) {
-	for _, encoded := range recordsOf(sampleMachine(f).Snapshot()) {
-		f.Add(encoded)
-	}
-	f.Fuzz(func(t *testing.T, encoded []byte) {
-		d := newRecordDecoder(CurrentVersion)
-		rec, err := d.decode(encoded)
+// FuzzLoad checks that Load never panics, and that an accepted state survives a round trip.
+func FuzzLoad(f *testing.F) {
+	bootstrap := Bootstrap{Group: 7}
+	f.Add(New(bootstrap).Snapshot())
+	f.Add(sampleMachine(f).Snapshot())
+	f.Fuzz(func(t *testing.T, snapshot []byte) {
+		m, err := Load(bootstrap, snapshot)
 		if err != nil {
 			require.NotContains(t, err.Error(), "panicked")
 			return
 		}
-		var again []byte
-		switch rec.kind {
-		case recordMeta:
-			again = metaRecord(rec.meta)
-		case recordCatalog:
-			again = encodeRecord((*recordWriter).catalog, rec.catalog)
-		case recordTraffic:
-			again = encodeRecord((*recordWriter).traffic, rec.traffic)
-		case recordSession:
-			again = sessionRecord(rec.session)
-		case recordLease:
-			again = leaseRecord(rec.lease)
-		case recordWaiter:
-			again = waiterRecord(rec.lease)
-		case recordDelay:
-			again = requestRecord(delayed, rec.lease, rec.session.Process)
-		}
-		require.Equal(t, encoded, again)
+		again, err := Load(bootstrap, m.Snapshot())
+		require.NoError(t, err)
+		require.Equal(t, m.Snapshot(), again.Snapshot())
 	})
 }
 

@@ -318,13 +318,11 @@ func TestMachine_AtMostOnce(t *testing.T) {
 	require.NotZero(t, repeated)
 }
 
-// withoutIndex returns the records of m with the applied index zeroed.
-func withoutIndex(m *Machine) [][]byte {
-	records := recordsOf(m.Snapshot())
-	meta := m.Meta()
-	meta.Applied = 0
-	records[0] = metaRecord(metaValue{meta, m.group})
-	return records
+// withoutIndex returns the snapshot of m with the applied index zeroed.
+func withoutIndex(m *Machine) snapshotValues {
+	v := valuesOf(m.Snapshot())
+	v.header.Applied = 0
+	return v
 }
 
 // G11: queue length is bounded.

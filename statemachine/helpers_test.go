@@ -128,32 +128,6 @@ func dump(t testing.TB, m *Machine) string {
 	return text.String()
 }
 
-// encodeRecord returns the record that a method of recordWriter writes for v.
-func encodeRecord[T any](write func(*recordWriter, T), v T) []byte {
-	rw := newRecordWriter(0)
-	write(rw, v)
-	return recordsOf(rw.finish())[0]
-}
-
-func metaRecord(v metaValue) []byte  { return encodeRecord((*recordWriter).meta, v) }
-func sessionRecord(s Session) []byte { return encodeRecord((*recordWriter).session, s) }
-func leaseRecord(l Lease) []byte     { return requestRecord(held, l, Process{}) }
-func waiterRecord(l Lease) []byte    { return requestRecord(waiting, l, Process{}) }
-
-// requestRecord encodes l, which need not be valid. Only a delay stores p.
-func requestRecord(ph phase, l Lease, p Process) []byte {
-	r := newRequest(l.Claims, requestOptions{l.MaxHold, l.RequestID, l.Metadata, l.Trace}, l.Options)
-	r.mutableExt().detachment = l.Detachment
-	r.bucket = delayBucket(Session{ID: l.ID.Session, Process: p}, l.TTL)
-	r.phase, r.seq, r.token, r.lastBatch, r.ticket, r.since = ph, l.ID.Seq, l.Token, l.LastBatch, l.Ticket, l.Since
-	r.contended, r.mutableExt().revoked = l.Contended, l.Revoked
-	r.mutableExt().cache = l.Cache
-	if len(l.Claims) == 0 {
-		r.extra.claims = []queueEntry{}
-	}
-	return encodeRecord((*recordWriter).request, r)
-}
-
 // eventText returns the events as text, one line each.
 func eventText(events []Event) string {
 	var l strings.Builder

@@ -11,6 +11,7 @@ import (
 // phase is the lifecycle state of a request.
 type phase uint8
 
+// The values are stored in snapshots.
 const (
 	waiting phase = iota // queued
 	held                 // granted
@@ -57,6 +58,10 @@ type extension struct {
 
 var noExtension extension
 
+func (e *extension) isZero() bool {
+	return e.Options.isZero() && e.revoked == nil && e.cache == CacheNone && e.detachment == Detachment{}
+}
+
 // ext returns r's extension for reading.
 func (r *request) ext() *extension {
 	if r.extra == nil || r.extra.extension == nil {
@@ -97,7 +102,7 @@ func newRequest(claims []Claim, t requestOptions, o Options) *request {
 		r.extra.claims = make([]queueEntry, len(claims))
 	}
 	if !o.isZero() {
-		o.Holding = slices.Clone(o.Holding)
+		o.Holding = append([]LeaseRef(nil), o.Holding...) // nil if empty, so that it has one encoding
 		r.mutableExt().Options = o
 	}
 	for i, c := range claims {
@@ -165,13 +170,10 @@ func (r *request) appendClaims(to []Claim) []Claim {
 }
 
 // lease returns a copy of r as a Lease.
-func (r *request) lease() Lease { return r.leaseWithClaims(r.appendClaims(nil)) }
-
-// leaseWithClaims is like lease, but uses the given claims instead of allocating.
-func (r *request) leaseWithClaims(claims []Claim) Lease {
+func (r *request) lease() Lease {
 	t := r.options()
 	return Lease{
-		ID: r.id(), Claims: claims, Token: r.token, TTL: r.ttl(), MaxHold: t.maxHold, LastBatch: r.lastBatch,
+		ID: r.id(), Claims: r.appendClaims(nil), Token: r.token, TTL: r.ttl(), MaxHold: t.maxHold, LastBatch: r.lastBatch,
 		Ticket: r.ticket, Since: r.since, RequestID: t.requestID, Metadata: t.metadata, Trace: t.trace,
 		Options: r.ext().Options, Contended: r.contended, Revoked: r.ext().revoked, Cache: r.ext().cache,
 		Detachment: r.ext().detachment,

@@ -54,7 +54,7 @@ func TestMachine_FreesReleasedKeys(t *testing.T) {
 			}
 			require.Equal(t, Stats{Sessions: members}, g.m.Stats())
 			require.Equal(t, uint64(keys), g.m.Meta().Counter)
-			require.Len(t, recordsOf(g.m.Snapshot()), 2+members, "meta, traffic and the sessions")
+			require.Empty(t, valuesOf(g.m.Snapshot()).requests)
 			require.Less(t, int(testutil.HeapBytes())-before, 1<<20, "retained heap bytes")
 			runtime.KeepAlive(g)
 		})

@@ -1,9 +1,78 @@
 package statemachine
 
 import (
+	"errors"
 	"fmt"
 	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/token"
 )
+
+// A snapshot is a sequence of these values, which codec.go describes:
+//
+//	the machine version
+//	a snapshotHeader
+//	a Session for each session
+//	a requestRecord for each lease, waiter and delay
+//
+// The version must stay first, so that any binary can detect state written by a newer one.
+
+// snapshotHeader holds the state that does not belong to a session or request.
+type snapshotHeader struct {
+	Group    GroupID
+	Applied  Index
+	Counter  uint64
+	Catalog  SetCatalog
+	Traffic  Traffic
+	Sessions uint64 // how many follow
+	Requests uint64 // likewise
+}
+
+// requestRecord is the stored form of a request. It has no token, because that is the ticket.
+type requestRecord struct {
+	LeaseID
+	Phase     phase
+	Claims    []Claim
+	TTL       time.Duration
+	Ticket    uint64
+	Since     int64
+	LastBatch BatchNumber
+	Contended bool
+	Extra     *extraRecord // nil if it would be zero
+}
+
+// extraRecord holds the fields that most requests do not need.
+type extraRecord struct {
+	MaxHold   time.Duration
+	RequestID string
+	Metadata  string
+	Trace     string
+	Options
+	Revoked    *Revocation
+	Cache      CacheState
+	Detachment Detachment
+	Process    Process // only for a delay, whose session may be gone
+}
+
+// set makes rec the record of r. It reuses rec.Claims.
+func (rec *requestRecord) set(r *request) {
+	*rec = requestRecord{
+		LeaseID: r.id(), Phase: r.phase, Claims: r.appendClaims(rec.Claims[:0]), TTL: r.ttl(),
+		Ticket: r.ticket, Since: r.since, LastBatch: r.lastBatch, Contended: r.contended,
+	}
+	t, ext := r.options(), r.ext()
+	if t == (requestOptions{}) && ext.isZero() && r.phase != delayed {
+		return
+	}
+	rec.Extra = &extraRecord{
+		MaxHold: t.maxHold, RequestID: t.requestID, Metadata: t.metadata, Trace: t.trace,
+		Options: ext.Options, Revoked: ext.revoked, Cache: ext.cache, Detachment: ext.detachment,
+	}
+	if r.phase == delayed {
+		rec.Extra.Process = r.bucket.session.Process
+	}
+}
 
 // typicalRecordBytes is a little more than the record of a lease with a short key and no metadata.
 const typicalRecordBytes = 80
@@ -11,25 +80,32 @@ const typicalRecordBytes = 80
 // Snapshot encodes the entire state in one pass, for [Load]. The caller owns the result. Equal states
 // have equal snapshots.
 func (m *Machine) Snapshot() []byte {
-	records := 1 + len(m.sessions) + m.leases + m.waiters + m.delays.size()
-	rw := newRecordWriter(records * typicalRecordBytes)
-	rw.meta(metaValue{m.meta, m.group})
-	if m.catalog.Version > 0 {
-		rw.catalog(m.catalog)
+	sessions, delays := sortedSessions(m.sessions), m.sortedDelays()
+	requests := m.leases + m.waiters + len(delays)
+	e := newEncoder(make([]byte, 0, (1+len(sessions)+requests)*typicalRecordBytes))
+	e.encode(m.meta.Version)
+	e.encode(&snapshotHeader{
+		Group: m.group, Applied: m.meta.Applied, Counter: m.meta.Counter, Catalog: m.catalog, Traffic: m.traffic,
+		Sessions: uint64(len(sessions)), Requests: uint64(requests),
+	})
+	for _, s := range sessions {
+		e.encode(&s.Session)
 	}
-	for _, s := range sortedSessions(m.sessions) {
-		rw.session(s.Session)
+	var rec requestRecord
+	for _, s := range sessions {
 		for r := range s.all() {
-			rw.request(r)
+			rec.set(r)
+			e.encode(&rec)
 		}
 	}
-	for _, r := range m.sortedDelays() {
-		rw.request(r)
+	for _, r := range delays {
+		rec.set(r)
+		e.encode(&rec)
 	}
-	if m.traffic != (Traffic{}) {
-		rw.traffic(m.traffic)
+	if e.err != nil { // the machine holds only validated data
+		panicf("encode snapshot: %w", e.err)
 	}
-	return rw.finish()
+	return e.buf.Bytes()
 }
 
 // Load restores a machine from the result of [Machine.Snapshot], which it does not retain. It uses
@@ -41,25 +117,11 @@ func (m *Machine) Snapshot() []byte {
 // violated invariant.
 func Load(g Bootstrap, snapshot []byte) (*Machine, error) {
 	l := loader{m: New(g), counts: map[*session]int{}}
-	d := newRecordDecoder(g.maxVersion())
-	err := forEachRecord(snapshot, func(encoded []byte) error {
-		rec, err := d.decode(encoded)
-		if err != nil {
-			return err
-		}
-		return l.add(&rec)
-	})
-	if err != nil {
+	switch err := l.load(newDecoder(snapshot)); {
+	case errors.Is(err, ErrUnsupportedVersion):
 		return nil, err
-	}
-	if !l.meta {
-		return nil, fmt.Errorf("%w: missing meta record", ErrMalformed)
-	}
-	if err := l.link(); err != nil {
-		return nil, err
-	}
-	if err := l.m.check(true); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrMalformed, err)
+	case err != nil:
+		return nil, fmt.Errorf("%w: snapshot: %w", ErrMalformed, err)
 	}
 	return l.m, nil
 }
@@ -68,7 +130,6 @@ func Load(g Bootstrap, snapshot []byte) (*Machine, error) {
 // requests and presize the maps.
 type loader struct {
 	m        *Machine
-	meta     bool
 	counts   map[*session]int // requests per session
 	requests []*request       // not yet linked into their buckets
 	leased   int              // number of held keys
@@ -76,78 +137,110 @@ type loader struct {
 	queued   []string         // those of keys that have waiters
 }
 
-// add collects one record.
-func (l *loader) add(rec *record) error {
-	switch rec.kind {
-	case recordMeta:
-		return l.addMeta(rec.meta)
-	case recordCatalog:
-		l.m.catalog = rec.catalog
-	case recordTraffic:
-		l.m.traffic = rec.traffic
-	case recordSession:
-		return l.addSession(rec.session)
-	case recordLease:
-		return l.addRequest(rec, held)
-	case recordDelay:
-		return l.addRequest(rec, delayed)
-	case recordWaiter:
-		return l.addRequest(rec, waiting)
+func (l *loader) load(d *decoder) error {
+	h, err := l.readHeader(d)
+	if err != nil {
+		return err
 	}
-	return nil
-}
-
-func (l *loader) addMeta(v metaValue) error {
-	if l.meta {
-		return fmt.Errorf("%w: duplicate meta record", ErrMalformed)
-	}
-	if v.group != l.m.group {
-		return fmt.Errorf("%w: state belongs to group %d, expected group %d", ErrMalformed, v.group, l.m.group)
-	}
-	l.meta = true
-	l.m.meta = v.Meta
-	return nil
-}
-
-func (l *loader) addSession(state Session) error {
-	if l.m.sessions[state.ID] != nil {
-		return fmt.Errorf("%w: duplicate session %d", ErrMalformed, state.ID)
-	}
-	l.m.addSession(&session{Session: state})
-	return nil
-}
-
-// addRequest collects a lease, waiter or delay.
-func (l *loader) addRequest(rec *record, ph phase) error {
-	lease := &rec.lease
-	if len(lease.Claims) == 0 {
-		return fmt.Errorf("%w: %w", ErrMalformed, violated(10, "request %v has no claim", lease.ID))
-	}
-	r := newRequest(lease.Claims, requestOptions{lease.MaxHold, lease.RequestID, lease.Metadata, lease.Trace}, lease.Options)
-	if ph == delayed {
-		r.bucket = delayBucket(rec.session, lease.TTL)
-	} else {
-		s := l.m.sessions[lease.ID.Session]
-		if s == nil {
-			return fmt.Errorf("%w: session %d has requests but no record", ErrMalformed, lease.ID.Session)
+	for i := range h.Sessions {
+		if err := l.readSession(d); err != nil {
+			return fmt.Errorf("session record %d: %w", i, err)
 		}
-		r.bucket = s.bucket(lease.TTL)
+	}
+	var rec requestRecord
+	for i := range h.Requests {
+		if err := l.readRequest(d, &rec); err != nil {
+			return fmt.Errorf("request record %d: %w", i, err)
+		}
+	}
+	if err := d.end(); err != nil {
+		return err
+	}
+	if err := l.link(); err != nil {
+		return err
+	}
+	return l.m.check(true)
+}
+
+// readHeader reads the machine version and the header.
+func (l *loader) readHeader(d *decoder) (h snapshotHeader, err error) {
+	var version Version
+	switch err := d.decode(&version); {
+	case err != nil:
+		return h, err
+	case version > l.m.maxVersion:
+		return h, fmt.Errorf("%w: state has machine version %d, this binary supports %d", ErrUnsupportedVersion, version, l.m.maxVersion)
+	case version == 0:
+		return h, errors.New("machine version 0")
+	}
+	if err := d.decode(&h); err != nil {
+		return h, err
+	}
+	if h.Group != l.m.group {
+		return h, fmt.Errorf("state belongs to group %d, expected group %d", h.Group, l.m.group)
+	}
+	l.m.meta = Meta{Applied: h.Applied, Counter: h.Counter, Version: version}
+	l.m.catalog = h.Catalog
+	l.m.traffic = h.Traffic
+	return h, nil
+}
+
+func (l *loader) readSession(d *decoder) error {
+	s := new(session)
+	if err := d.decode(&s.Session); err != nil {
+		return err
+	}
+	if l.m.sessions[s.ID] != nil {
+		return fmt.Errorf("duplicate session %d", s.ID)
+	}
+	l.m.addSession(s)
+	return nil
+}
+
+// readRequest collects a lease, waiter or delay. rec is scratch space.
+func (l *loader) readRequest(d *decoder, rec *requestRecord) error {
+	if err := d.decode(rec); err != nil {
+		return err
+	}
+	var extra extraRecord
+	if rec.Extra != nil {
+		extra = *rec.Extra
+	}
+	switch {
+	case rec.Phase >= ended:
+		return fmt.Errorf("request %v has the unknown phase %d", rec.LeaseID, rec.Phase)
+	case len(rec.Claims) == 0:
+		return violated(10, "request %v has no claim", rec.LeaseID)
+	case extra.Detachment != Detachment{} && !ValidDetachDuration(extra.Detachment.Remaining):
+		return fmt.Errorf("request %v is detached for %v", rec.LeaseID, extra.Detachment.Remaining)
+	}
+	r := newRequest(rec.Claims, requestOptions{extra.MaxHold, extra.RequestID, extra.Metadata, extra.Trace}, extra.Options)
+	if rec.Phase == delayed {
+		r.bucket = delayBucket(Session{ID: rec.Session, Process: extra.Process}, rec.TTL)
+	} else {
+		s := l.m.sessions[rec.Session]
+		if s == nil {
+			return fmt.Errorf("session %d has requests but no record", rec.Session)
+		}
+		r.bucket = s.bucket(rec.TTL)
 		l.counts[s]++
 	}
-	r.phase = ph
-	r.contended = lease.Contended
-	r.seq = lease.ID.Seq
-	r.token = lease.Token
-	r.lastBatch = lease.LastBatch
-	r.ticket = lease.Ticket
-	r.since = lease.Since
-	if lease.Revoked != nil || lease.Cache != CacheNone || lease.Detachment.Remaining > 0 {
-		r.mutableExt().detachment = lease.Detachment
-		r.mutableExt().revoked = lease.Revoked
-		r.mutableExt().cache = lease.Cache
+	r.phase = rec.Phase
+	r.contended = rec.Contended
+	r.seq = rec.Seq
+	r.lastBatch = rec.LastBatch
+	r.ticket = rec.Ticket
+	r.since = rec.Since
+	if rec.Phase != waiting {
+		r.token = token.Token(rec.Ticket)
 	}
-	if ph == held {
-		l.leased += len(lease.Claims)
+	if extra.Revoked != nil || extra.Cache != CacheNone || extra.Detachment.Remaining > 0 {
+		r.mutableExt().detachment = extra.Detachment
+		r.mutableExt().revoked = extra.Revoked
+		r.mutableExt().cache = extra.Cache
+	}
+	if rec.Phase == held {
+		l.leased += len(rec.Claims)
 	}
 	l.requests = append(l.requests, r)
 	return nil
@@ -167,7 +260,7 @@ func (l *loader) link() error {
 		case r.phase == delayed:
 			l.m.linkDelay(r)
 		case l.m.find(r.id()) != nil:
-			return fmt.Errorf("%w: duplicate request %v", ErrMalformed, r.id())
+			return fmt.Errorf("duplicate request %v", r.id())
 		default:
 			l.m.link(r)
 		}
@@ -193,12 +286,11 @@ func (l *loader) linkClaims(r *request) error {
 		switch {
 		case r.phase == waiting:
 		case !(holderSet{}).allows(s.access()):
-			return fmt.Errorf("%w: %w", ErrMalformed, violated(10, "request %v is invalid", r.id()))
+			return violated(10, "request %v is invalid", r.id())
 		case inUse && (front.isHeld() && front.mode != s.mode || !l.m.holderSet(front).allows(s.access())):
-			return fmt.Errorf("%w: key %q is held by both %v and %v", ErrMalformed, s.name, front.request.id(), r.id())
+			return fmt.Errorf("key %q is held by both %v and %v", s.name, front.request.id(), r.id())
 		case inUse && front.waiters > 0:
-			return fmt.Errorf("%w: %w", ErrMalformed,
-				violated(2, "key %q: lease %v is queued behind waiter %v", s.name, r.id(), front.prev.request.id()))
+			return violated(2, "key %q: lease %v is queued behind waiter %v", s.name, r.id(), front.prev.request.id())
 		}
 		if !inUse {
 			l.keys = append(l.keys, s.name)

@@ -1,8 +1,7 @@
 package statemachine
 
 import (
-	"encoding/binary"
-	"slices"
+	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -10,25 +9,46 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// recordsOf returns the encoded records of a snapshot.
-func recordsOf(snapshot []byte) (records [][]byte) {
-	err := forEachRecord(snapshot, func(encoded []byte) error {
-		records = append(records, slices.Clone(encoded))
-		return nil
-	})
-	if err != nil {
-		panic(err)
-	}
-	return records
+// snapshotValues holds the values of a snapshot, which need not describe a valid state.
+type snapshotValues struct {
+	version  Version
+	header   snapshotHeader
+	sessions []Session
+	requests []requestRecord
 }
 
-// snapshotOf reverses recordsOf.
-func snapshotOf(records [][]byte) (snapshot []byte) {
-	for _, encoded := range records {
-		snapshot = binary.BigEndian.AppendUint32(snapshot, uint32(len(encoded)))
-		snapshot = append(snapshot, encoded...)
+// valuesOf decodes a valid snapshot.
+func valuesOf(snapshot []byte) (v snapshotValues) {
+	d := newDecoder(snapshot)
+	decode := func(to any) {
+		if err := d.decode(to); err != nil {
+			panic(err)
+		}
 	}
-	return binary.BigEndian.AppendUint32(snapshot, 0)
+	decode(&v.version)
+	decode(&v.header)
+	v.sessions = make([]Session, v.header.Sessions)
+	for i := range v.sessions {
+		decode(&v.sessions[i])
+	}
+	v.requests = make([]requestRecord, v.header.Requests)
+	for i := range v.requests {
+		decode(&v.requests[i])
+	}
+	return v
+}
+
+// encode reverses valuesOf.
+func (v snapshotValues) encode() []byte {
+	v.header.Sessions, v.header.Requests = uint64(len(v.sessions)), uint64(len(v.requests))
+	values := []any{v.version, v.header}
+	for _, s := range v.sessions {
+		values = append(values, s)
+	}
+	for _, r := range v.requests {
+		values = append(values, &r)
+	}
+	return pack(values...)
 }
 
 func TestLoad(t *testing.T) {
@@ -50,70 +70,60 @@ func TestLoad(t *testing.T) {
 func TestLoad_Errors(t *testing.T) {
 	bootstrap := Bootstrap{Group: 7}
 	sample := sampleMachine(t)
-	id := leaseID(1, 1)
-	lease, ok := sample.Lease(id)
-	require.True(t, ok)
-	wait := Lease{ID: leaseID(1, 9), Claims: claims("free"), TTL: 1, Ticket: 15}
-	with := func(change func(*Lease)) []byte {
-		l := lease
-		l.ID.Seq, l.Claims, l.Ticket = 77, claims("other"), 15
-		l.Token = 15
-		change(&l)
-		return leaseRecord(l)
+	// with returns the sample's snapshot after a change. It makes ticket 15 valid, so that each case
+	// has exactly one defect.
+	with := func(change func(*snapshotValues)) []byte {
+		v := valuesOf(sample.Snapshot())
+		v.header.Counter = 20
+		change(&v)
+		return v.encode()
 	}
-	// Make ticket 15 valid, so that each case has exactly one defect.
-	meta := metaValue{Meta: sample.Meta(), group: 7}
-	meta.Counter = 20
+	withSession := func(s Session) []byte {
+		return with(func(v *snapshotValues) { v.sessions = append(v.sessions, s) })
+	}
+	withLease := func(change func(*requestRecord)) []byte {
+		r := requestRecord{LeaseID: leaseID(1, 77), Phase: held, Claims: claims("other"), TTL: 1, Ticket: 15, Extra: &extraRecord{}}
+		change(&r)
+		return with(func(v *snapshotValues) { v.requests = append(v.requests, r) })
+	}
 
 	for name, c := range map[string]struct {
-		add  []byte
-		text string
+		snapshot []byte
+		text     string
 	}{
-		"empty record":      {nil, "kind"},
-		"unknown kind":      {[]byte{9}, "unknown kind 9"},
-		"trailing bytes":    {append(metaRecord(meta), 0), "1 trailing bytes"},
-		"duplicate meta":    {metaRecord(meta), "duplicate meta"},
-		"duplicate session": {sessionRecord(Session{ID: 1}), "duplicate session 1"},
-		"session zero":      {sessionRecord(Session{}), "invariant 6"},
-		"two holders":       {with(func(l *Lease) { l.Claims = claims("a") }), "held by both 1.1 and 1.77"},
-		"duplicate request": {waiterRecord(Lease{ID: id, Claims: claims("x"), TTL: 1, Ticket: 15}), "duplicate request 1.1"},
-		"unknown session":   {with(func(l *Lease) { l.ID.Session = 5 }), "session 5 has requests but no record"},
-		"duplicate owner":   {sessionRecord(Session{ID: 9, LastUsed: 9, Owner: sampleOwner, Process: Process{Node: 1}}), "only session of its owner"},
-		"future batch":      {with(func(l *Lease) { l.LastBatch = 2 }), "invariant 6"},
-		"duplicate token":   {with(func(l *Lease) { l.Token = lease.Token }), "invariant 7"},
-		"unissued token":    {with(func(l *Lease) { l.Token = 21 }), "invariant 7"},
-		"zero token":        {with(func(l *Lease) { l.Token = 0 }), "invariant 7"},
-		"duplicate ticket":  {with(func(l *Lease) { l.Ticket, l.Token, l.TTL = 1, lease.Token, 3 }), "invariant 9"},
-		"unissued ticket":   {with(func(l *Lease) { l.Ticket, l.Token = 21, lease.Token+20 }), "invariant 9"},
-		"zero TTL":          {with(func(l *Lease) { l.TTL = 0 }), "invariant 10"},
-		"no claims":         {with(func(l *Lease) { l.Claims = nil }), "invariant 10"},
-		"unsorted claims":   {with(func(l *Lease) { l.Claims = claims("y", "x") }), "invariant 10"},
-		"excess permits":    {with(func(l *Lease) { l.Claims[0].Mode, l.Permits, l.Capacity = Semaphore, 2, 1 }), "invariant 10"},
-		"reader and writer": {with(func(l *Lease) { l.Claims = []Claim{{"{c}", Shared}} }), "held by both 2.2 and 1.77"},
-		"endless delay":     {requestRecord(delayed, wait, Process{Node: 1}), "invariant 5"},
-		"empty extension":   {append(waiterRecord(wait), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0), "empty extension"},
-		"zero seq":          {with(func(l *Lease) { l.ID.Seq = 0 }), "invariant 10"},
-		"truncated record":  {with(func(*Lease) {})[:9], "unexpected end of input"},
+		"version zero":      {with(func(v *snapshotValues) { v.version = 0 }), "machine version 0"},
+		"trailing bytes":    {append(sample.Snapshot(), 0), "1 trailing bytes"},
+		"excess count":      {pack(CurrentVersion, snapshotHeader{Group: 7, Requests: math.MaxUint64}), "request record 0: unexpected EOF"},
+		"duplicate session": {withSession(Session{ID: 1}), "duplicate session 1"},
+		"session zero":      {withSession(Session{}), "invariant 6"},
+		"duplicate owner":   {withSession(Session{ID: 9, LastUsed: 9, Owner: sampleOwner, Process: Process{Node: 1}}), "only session of its owner"},
+		"unknown phase":     {withLease(func(r *requestRecord) { r.Phase = ended }), "unknown phase 3"},
+		"two holders":       {withLease(func(r *requestRecord) { r.Claims = claims("a") }), "held by both 1.1 and 1.77"},
+		"duplicate request": {withLease(func(r *requestRecord) { r.Seq = 1 }), "duplicate request 1.1"},
+		"unknown session":   {withLease(func(r *requestRecord) { r.Session = 5 }), "session 5 has requests but no record"},
+		"future batch":      {withLease(func(r *requestRecord) { r.LastBatch = 2 }), "invariant 6"},
+		"zero ticket":       {withLease(func(r *requestRecord) { r.Ticket = 0 }), "invariant"},
+		"duplicate ticket":  {withLease(func(r *requestRecord) { r.Ticket = 1 }), "invariant 9"},
+		"unissued ticket":   {withLease(func(r *requestRecord) { r.Ticket = 21 }), "invariant 9"},
+		"zero TTL":          {withLease(func(r *requestRecord) { r.TTL = 0 }), "invariant 10"},
+		"zero seq":          {withLease(func(r *requestRecord) { r.Seq = 0 }), "invariant 10"},
+		"no claims":         {withLease(func(r *requestRecord) { r.Claims = nil }), "invariant 10"},
+		"unsorted claims":   {withLease(func(r *requestRecord) { r.Claims = claims("y", "x") }), "invariant 10"},
+		"excess permits":    {withLease(func(r *requestRecord) { r.Claims[0].Mode, r.Extra.Permits, r.Extra.Capacity = Semaphore, 2, 1 }), "invariant 10"},
+		"reader and writer": {withLease(func(r *requestRecord) { r.Claims = []Claim{{"{c}", Shared}} }), "held by both 2.2 and 1.77"},
+		"endless delay":     {withLease(func(r *requestRecord) { r.Phase, r.Extra.Process = delayed, Process{Node: 1} }), "invariant 5"},
+		"detached too long": {withLease(func(r *requestRecord) { r.Extra.Detachment.Remaining = MaxMinHold + 1 }), "is detached for"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			records := append(recordsOf(sample.Snapshot()), c.add)
-			records[0] = metaRecord(meta)
-			_, err := Load(bootstrap, snapshotOf(records))
+			_, err := Load(bootstrap, c.snapshot)
 			require.ErrorIs(t, err, ErrMalformed)
 			require.NotErrorIs(t, err, ErrUnsupportedVersion)
 			require.ErrorContains(t, err, c.text)
 		})
 	}
 	t.Run("unmodified record is valid", func(t *testing.T) {
-		records := append(recordsOf(sample.Snapshot()), with(func(*Lease) {}))
-		records[0] = metaRecord(meta)
-		_, err := Load(bootstrap, snapshotOf(records))
+		_, err := Load(bootstrap, withLease(func(*requestRecord) {}))
 		require.NoError(t, err)
-	})
-	t.Run("missing meta", func(t *testing.T) {
-		_, err := Load(bootstrap, snapshotOf(recordsOf(sample.Snapshot())[1:]))
-		require.ErrorIs(t, err, ErrMalformed)
-		require.ErrorContains(t, err, "missing meta record")
 	})
 	t.Run("wrong group", func(t *testing.T) {
 		_, err := Load(Bootstrap{Group: 8}, sample.Snapshot())
@@ -121,19 +131,9 @@ func TestLoad_Errors(t *testing.T) {
 		require.ErrorContains(t, err, "belongs to group 7, expected group 8")
 	})
 	t.Run("newer version takes precedence", func(t *testing.T) {
-		newer := meta
-		newer.Version = CurrentVersion + 1
-		records := [][]byte{metaRecord(newer), {9, 7}}
-		_, err := Load(bootstrap, snapshotOf(records))
+		_, err := Load(bootstrap, append(pack(CurrentVersion+1), 0xc1))
 		require.ErrorIs(t, err, ErrUnsupportedVersion)
 		require.ErrorContains(t, err, "machine version 2, this binary supports 1")
-	})
-	t.Run("version zero", func(t *testing.T) {
-		older := meta
-		older.Version = 0
-		_, err := Load(bootstrap, snapshotOf([][]byte{metaRecord(older)}))
-		require.ErrorIs(t, err, ErrMalformed)
-		require.ErrorContains(t, err, "machine version 0")
 	})
 	t.Run("truncated", func(t *testing.T) {
 		snapshot := sample.Snapshot()

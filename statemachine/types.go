@@ -66,9 +66,9 @@ type Index uint64
 //
 // During a rolling upgrade, old and new binaries apply the same log and must reach the same
 // state. A new binary must therefore behave like the old one until the group's version has
-// been raised. In particular, the old binary skips the body of a command that it does not
+// been raised. In particular, the old binary skips the fields of a command that it does not
 // know and rejects it with [RejectedVersion]. The new binary must reject that command in
-// the same way, even if the body is malformed.
+// the same way, even if the fields have the wrong types.
 type Version uint64
 
 // CurrentVersion is the newest version that this package implements.

@@ -301,9 +301,9 @@ func MemberSession(owner statemachine.Owner, node statemachine.NodeID) statemach
 	return statemachine.OpenSession{Owner: owner, Process: statemachine.Process{Node: node}, MaxSessions: 4096}
 }
 
-// OpenBatch returns the log entry for open, whose names must be valid.
+// OpenBatch returns the log entry for open.
 func OpenBatch(open statemachine.OpenSession) []byte {
-	data, _ := statemachine.AppendBatch(nil, statemachine.Batch{Commands: []statemachine.Command{open}}) // fails only for long names
+	data, _ := statemachine.AppendBatch(nil, statemachine.Batch{Commands: []statemachine.Command{open}}) // fails only for names of megabytes
 	return data
 }
 

@@ -376,7 +376,7 @@ func sizeOf(c statemachine.Command) int {
 	if !ok {
 		return frame
 	}
-	size := 2*frame + len(a.RequestID) + len(a.Metadata) + len(a.Trace) + 24*len(a.Holding)
+	size := 2*frame + len(a.RequestID) + len(a.Metadata) + len(a.Trace) + 32*len(a.Holding)
 	for _, claim := range a.Claims {
 		size += len(claim.Key) + 8
 	}

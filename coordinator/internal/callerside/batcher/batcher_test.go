@@ -417,7 +417,7 @@ func TestSizeOf_UpperBound(t *testing.T) {
 
 func TestBuild_EncodingError(t *testing.T) {
 	b := newBatcher()
-	b.Add(acquire(1, strings.Repeat("k", statemachine.MaxKeyBytes+1)))
+	b.Add(acquire(1, make([]string, statemachine.MaxClaims+1)...))
 	_, err := b.Build(0, 1, 0, MaxCommands)
 	require.ErrorContains(t, err, "batch 1")
 	require.Zero(t, b.Pending())

@@ -28,6 +28,7 @@
 package relay
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -404,6 +405,12 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, ri
 		default:
 			return nil, fmt.Errorf("command %T is not allowed", c)
 		}
+	}
+	// Only what AppendBatch writes may reach the log. Other forms could grow below, when the batch is
+	// encoded again. And replicas that were built with different versions of the MessagePack library
+	// might disagree on whether they are valid.
+	if again, err := statemachine.AppendBatch(make([]byte, 0, len(data)), batch); err != nil || !bytes.Equal(again, data) {
+		return nil, errors.New("batch is not in canonical form")
 	}
 	restricted := rights.Restrict(batch.Commands)
 	tooLong := s.limitTTLs(batch.Commands)

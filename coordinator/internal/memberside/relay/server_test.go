@@ -79,6 +79,7 @@ var badRequests = map[string]struct {
 	"advance_timer":   {proposal(2, attacker, sm.AdvanceTimer{}), "not allowed"},
 	"long_lock_delay": {optionsProposal(sm.Options{LockDelay: protocoltest.MaxTTL}), "out of range"},
 	"malformed_batch": {marshal(wire.Request{Op: wire.OpPropose, Group: 1, Batch: []byte{0}}), "malformed"},
+	"not_canonical":   {marshal(wire.Request{Op: wire.OpPropose, Group: 1, Batch: paddedBatch()}), "not in canonical form"},
 	"raise_counter":   {marshal(wire.Request{Op: wire.OpPropose, Group: 1, Batch: encodeBatch(sm.Batch{Session: 2, Owner: attacker.Owner(), Number: 9, RaiseCounter: 1})}), "not allowed"},
 	"control_batch":   {proposal(0, attacker), "control batch"},
 	"other_owner":     {proposal(1, victim, sm.CloseSession{}), "another owner"},
@@ -92,6 +93,12 @@ var badRequests = map[string]struct {
 	"long_ttl":        {proposal(2, attacker, timedAcquire(protocoltest.MaxTTL+1, 0)), "out of range"},
 	"short_max_hold":  {proposal(2, attacker, timedAcquire(time.Minute, 1)), "out of range"},
 	"other_group":     {proposal(2, attacker, acquire(1, key(1, 0), key(2, 1))), "does not belong to group 1"},
+}
+
+// paddedBatch returns a valid batch whose first number takes two bytes instead of one.
+func paddedBatch() []byte {
+	const uint8Code = 0xcc
+	return append([]byte{uint8Code}, encodeBatch(sm.Batch{Session: 2, Owner: attacker.Owner(), Number: 9})...)
 }
 
 func TestServer_BadRequestClosesOnlyItsConnection(t *testing.T) {

@@ -1,0 +1,135 @@
+package statemachine
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/vmihailenco/msgpack/v5"
+	"github.com/vmihailenco/msgpack/v5/msgpcode"
+)
+
+// Two structs are too frequent for the library's reflection: every replica decodes an Acquire for each
+// lock, and a snapshot can have millions of requestRecords. This file handles them field by field.
+// The bytes are the same, as TestFields_MatchStructEncoding checks.
+
+// fieldReader reads the fields of a value that has passed checkValue. It keeps the first error.
+type fieldReader struct {
+	d   *msgpack.Decoder
+	err error
+}
+
+// keep calls read and records its error, unless there has been one already.
+func keep[T any](r *fieldReader, read func(*msgpack.Decoder) (T, error)) (v T) {
+	if r.err == nil {
+		v, r.err = read(r.d)
+	}
+	return v
+}
+
+func (r *fieldReader) uint() uint64   { return keep(r, (*msgpack.Decoder).DecodeUint64) }
+func (r *fieldReader) int() int64     { return keep(r, (*msgpack.Decoder).DecodeInt64) }
+func (r *fieldReader) bool() bool     { return keep(r, (*msgpack.Decoder).DecodeBool) }
+func (r *fieldReader) string() string { return keep(r, (*msgpack.Decoder).DecodeString) }
+
+// begin reads the start of a struct with the given number of fields.
+func (r *fieldReader) begin(fields int) {
+	if n := keep(r, (*msgpack.Decoder).DecodeArrayLen); r.err == nil && n != fields {
+		r.err = fmt.Errorf("struct has %d fields, expected %d", n, fields)
+	}
+}
+
+// optional leaves the next field to the library, unless it is nil.
+func optional[T any](r *fieldReader) T {
+	if keep(r, (*msgpack.Decoder).PeekCode) == msgpcode.Nil {
+		r.err = r.d.DecodeNil()
+		var zero T
+		return zero
+	}
+	return keep(r, func(d *msgpack.Decoder) (v T, err error) {
+		err = d.Decode(&v)
+		return v, err
+	})
+}
+
+// The numbers of fields, including those of embedded structs.
+const (
+	claimFields   = 2
+	acquireFields = 17
+	recordFields  = 10
+)
+
+// claims appends the elements of a []Claim to dst.
+func (r *fieldReader) claims(dst []Claim) []Claim {
+	n := max(0, keep(r, (*msgpack.Decoder).DecodeArrayLen))
+	dst = slices.Grow(dst, n)
+	for range n {
+		r.begin(claimFields)
+		dst = append(dst, Claim{Key: r.string(), Mode: Mode(r.uint())})
+	}
+	return dst
+}
+
+func decodeAcquire(d *msgpack.Decoder, a *Acquire) error {
+	r := &fieldReader{d: d}
+	r.begin(acquireFields)
+	a.Seq = Seq(r.uint())
+	a.Claims = r.claims(nil)
+	a.Wait = r.bool()
+	a.TTL = time.Duration(r.int())
+	a.MaxHold = time.Duration(r.int())
+	a.RequestID = r.string()
+	a.Metadata = r.string()
+	a.Trace = r.string()
+	a.MaxWaiters = r.uint()
+	a.Permits = uint32(r.uint())
+	a.Capacity = uint32(r.uint())
+	a.MinHold = time.Duration(r.int())
+	a.LockDelay = time.Duration(r.int())
+	a.Tokens = uint32(r.uint())
+	a.Holding = optional[[]LeaseRef](r)
+	a.Nested = r.bool()
+	a.Tentative = r.bool()
+	return r.err
+}
+
+// decodeRequestRecord reuses rec.Claims.
+func decodeRequestRecord(d *msgpack.Decoder, rec *requestRecord) error {
+	r := &fieldReader{d: d}
+	r.begin(recordFields)
+	rec.Session = SessionID(r.uint())
+	rec.Seq = Seq(r.uint())
+	rec.Phase = phase(r.uint())
+	rec.Claims = r.claims(rec.Claims[:0])
+	rec.TTL = time.Duration(r.int())
+	rec.Ticket = r.uint()
+	rec.Since = r.int()
+	rec.LastBatch = BatchNumber(r.uint())
+	rec.Contended = r.bool()
+	rec.Extra = optional[*extraRecord](r)
+	return r.err
+}
+
+// EncodeMsgpack implements [msgpack.CustomEncoder]. Only the last step can fail, because e writes to
+// a bytes.Buffer.
+func (rec *requestRecord) EncodeMsgpack(e *msgpack.Encoder) error {
+	_ = e.EncodeArrayLen(recordFields)
+	_ = e.EncodeUint(uint64(rec.Session))
+	_ = e.EncodeUint(uint64(rec.Seq))
+	_ = e.EncodeUint(uint64(rec.Phase))
+	_ = e.EncodeArrayLen(len(rec.Claims))
+	for _, c := range rec.Claims {
+		_ = e.EncodeArrayLen(claimFields)
+		_ = e.EncodeString(c.Key)
+		_ = e.EncodeUint(uint64(c.Mode))
+	}
+	_ = e.EncodeInt(int64(rec.TTL))
+	_ = e.EncodeUint(rec.Ticket)
+	_ = e.EncodeInt(rec.Since)
+	_ = e.EncodeUint(uint64(rec.LastBatch))
+	_ = e.EncodeBool(rec.Contended)
+	if rec.Extra == nil {
+		return e.EncodeNil()
+	}
+	return e.Encode(rec.Extra)
+}
