@@ -14,7 +14,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/token"
 )
 
 // Acquire locks key, blocking until the lock is granted or ctx is done. Waiters
@@ -178,11 +177,8 @@ func (c *Coordinator) acquireRequest(ctx context.Context, r *request) (s *leaseS
 		return nil, r.error(OutcomeNotApplied, err)
 	}
 	// A TracePropagator is application code and may block, so it is called here, on the
-	// caller's goroutine. A cached lease carries no trace: it serves later callers too, and
-	// waiters would be shown the trace of the first one.
-	if !r.hasCache {
-		r.trace = c.events.trace(ctx)
-	}
+	// caller's goroutine.
+	r.trace = c.events.trace(ctx)
 	r.values = ctx
 	r.began = c.now()
 
@@ -287,7 +283,7 @@ func (c *Coordinator) acquireGroups(ctx context.Context, r *request, s *leaseSta
 func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState) callResult {
 	holding := r.enclosingLeases()
 	req := session.Request{
-		Wait: !r.try, TTL: r.ttl, MaxHold: r.maxHold, Cache: r.cache,
+		Wait: !r.try, TTL: r.ttl, MaxHold: r.maxHold,
 		RequestID: r.id, Metadata: r.metadata, Trace: r.trace, MaxWaiters: uint64(c.cfg.Limits.MaxWaiters),
 		Options: statemachine.Options{
 			Permits:   uint32(r.permits),
@@ -349,14 +345,13 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 // has made for the part, or nil. If that call did not queue and was rejected, acquire sends req.
 //
 // A request that does not queue is repeated if the holder may not really be using the key; see
-// tentativeWait and recallWait.
+// tentativeWait.
 func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseState, req session.Request, cl *call) callResult {
 	tentative := tentativeWait{giveUpAt: never}
-	recalls := recallWait{}
 	for ; ; cl = nil {
 		if cl == nil {
 			req.Holding = leaseRefs(holding)
-			g.inline(req.Cache > 0, func() { cl = g.startCall(s, req) })
+			cl = g.startCall(s, req)
 		}
 		var result callResult
 		if req.Nested && cl.queues {
@@ -378,13 +373,7 @@ func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseStat
 		if locked && anyTentative(cl.conflicts) && tentative.wait(ctx, g) {
 			continue
 		}
-		waited, err := recalls.wait(ctx, g, cl.conflicts)
-		if err != nil {
-			return callResult{OutcomeNotApplied, err}
-		}
-		if !waited {
-			return result
-		}
+		return result
 	}
 }
 
@@ -419,56 +408,12 @@ func (t *tentativeWait) wait(ctx context.Context, g *group) bool {
 	return ctx.Err() == nil && g.view.err() == nil
 }
 
-// recallWait holds, by key, the cached lease that a try has waited for.
-//
-// Another process may have a key in its cache, and the group cannot tell whether that lease is
-// in use or idle. It therefore rejects a request that does not queue, and recalls the lease.
-// The other process then releases the lease if it is idle, or reports that it is in use.
-// The try waits for that answer and is repeated, so that an idle key is not reported as locked.
-//
-// It waits for only one lease per key. Suppose the other process releases the idle lease,
-// and one of its callers acquires the key with a new cached lease before the retry arrives.
-// That could repeat forever. But the new lease was granted to a caller after this call began,
-// so the key really was locked at some time during the call, and the rejection is correct.
-type recallWait map[string]token.Token
-
-// wait waits for the answers to the recalls among the holders in a rejection, and reports whether
-// there were any.
-func (r recallWait) wait(ctx context.Context, g *group, holders []statemachine.Holder) (waited bool, err error) {
-	for _, h := range holders {
-		first := r[h.Key]
-		isLaterLease := first != 0 && first != h.Token
-		if h.Cache != statemachine.CacheRecalled || isLaterLease {
-			continue
-		}
-		r[h.Key] = h.Token
-		if err := g.waitRecalled(ctx, h); err != nil {
-			return false, err
-		}
-		waited = true
-	}
-	return waited, nil
-}
-
 // anyTentative reports whether one of the holders in a rejection may still be withdrawn.
 //
 // The others do not show that the request would fail anyway. A rejection lists a holder for each key
 // in use, even a reader of a key that the request could share.
 func anyTentative(holders []statemachine.Holder) bool {
 	return slices.ContainsFunc(holders, func(h statemachine.Holder) bool { return h.Tentative })
-}
-
-// waitRecalled waits until h no longer describes the holder of its key.
-func (g *group) waitRecalled(ctx context.Context, h statemachine.Holder) error {
-	key := protocol.Key{KeySummary: statemachine.KeySummary{Holders: []statemachine.Holder{h}}}
-	err := g.view.read(ctx, func(ctx context.Context) error {
-		_, err := g.route.Query(ctx, protocol.Query{Key: &protocol.KeyQuery{Key: h.Key, Unchanged: key.Digest()}})
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf("%v has cached the key and has not answered the request to release it: %w", h.Process, err)
-	}
-	return nil
 }
 
 // call is a request to one group that has not been granted yet.
@@ -483,7 +428,7 @@ type call struct {
 	result    chan callResult       // buffered, so the group goroutine never blocks
 	conflicts []statemachine.Holder // set before a rejection is sent to result
 	early     *groupLease           // the grant, if it came before its turn; guarded by owner.mu
-	completed bool                  // guarded by group.mu
+	completed bool                  // only for the group goroutine
 	queues    bool                  // the request waits if its keys are locked
 	tentative bool                  // a grant must be confirmed or withdrawn
 }
@@ -515,7 +460,7 @@ func (g *group) newCall(owner *leaseState, req session.Request) *call {
 
 // submit passes the request to the session.
 func (cl *call) submit(req session.Request) {
-	cl.group.inputs.put(func(s *session.Session, now clock.Instant) {
+	cl.group.inputs.Put(func(s *session.Session, now clock.Instant) {
 		cl.group.calls[cl.ref] = cl
 		s.Acquire(cl.ref, req, now)
 	})
@@ -523,13 +468,13 @@ func (cl *call) submit(req session.Request) {
 
 // cancel withdraws the request, whether or not it has been granted.
 func (cl *call) cancel() {
-	cl.group.inputs.put(func(s *session.Session, now clock.Instant) {
+	cl.group.inputs.Put(func(s *session.Session, now clock.Instant) {
 		cl.completed = true
 		s.Cancel(cl.ref, now)
 	})
 }
 
-// complete delivers the first result and ignores later ones. group.mu must be held.
+// complete delivers the first result and ignores later ones. Only the group goroutine calls it.
 func (cl *call) complete(result callResult) {
 	if !cl.completed {
 		cl.completed = true
@@ -541,9 +486,6 @@ func (cl *call) complete(result callResult) {
 // wait returns the call's result. It cancels the call if ctx is done, abort delivers an error,
 // the view stops accepting requests, or the request loses its lease in another group.
 func (cl *call) wait(ctx context.Context, abort <-chan error) callResult {
-	if len(cl.result) > 0 { // a grant from the cache; avoid the cost of the select
-		return <-cl.result
-	}
 	var cause func() error
 	select {
 	case result := <-cl.result:

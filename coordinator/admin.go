@@ -287,12 +287,12 @@ func (a adminCalls) Counters() bridge.Counters {
 // The remaining methods are for package history, which must know what a call has asked for.
 
 // ResolveOptions reads acquire options, which are opaque. try is set if they keep a request from queuing.
-func (a adminCalls) ResolveOptions(keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached, try bool) {
+func (a adminCalls) ResolveOptions(keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, try bool) {
 	r, _ := a.c.newRequest("", keys, false, opts) // the acquire call returns the same error
 	for _, key := range keys {
 		access = append(access, r.access(key))
 	}
-	return access, r.ttl, r.minHold, r.lockDelay, r.hasCache, r.try
+	return access, r.ttl, r.minHold, r.lockDelay, r.try
 }
 
 // EndsDelay reports whether opts include WithEndDelay.

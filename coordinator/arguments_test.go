@@ -229,9 +229,6 @@ func (b *invalidCalls) options() (cases []invalidCall) {
 		{options{coordinator.WithMinHold(time.Hour), coordinator.WithMaxHold(time.Minute)}, []string{"max hold of 1m0s"}},
 		{options{coordinator.WithLockDelay(0)}, []string{"lock-delay is 0s"}},
 		{options{coordinator.WithLockDelay(time.Minute + 1)}, []string{"lock-delay is 1m0.000000001s"}},
-		{options{coordinator.WithCache(0)}, []string{"cache time is 0s"}},
-		{options{coordinator.WithCache(1), coordinator.WithShared()}, []string{"one exclusive key"}},
-		{options{coordinator.WithCache(1), coordinator.WithLockDelay(1)}, []string{"WithCache"}},
 		{options{nil}, []string{"option 0 is nil"}},
 		{options{coordinator.WithTTL(-1), nil, coordinator.WithWaitTimeout(-1)}, []string{"option 1 is nil", "TTL is -1ns", "wait timeout is -1ns"}},
 	} {

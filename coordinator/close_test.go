@@ -69,7 +69,6 @@ func TestClose_KeepsOnlyHeldKeys(t *testing.T) {
 		require.NoError(t, err)
 		next := c.Node(2).StartAcquire(t, "key")
 		c.Node(2).WaitQueueLen(t, "key", 1)
-		require.NoError(t, n.Acquire(t, "cached", coordinator.WithCache(time.Minute)).ReleaseAsync())
 		finishing := n.Acquire(t, "finishing")
 		time.AfterFunc(time.Second/2, func() { _ = finishing.ReleaseAsync() })
 		validUntil := time.Now().Add(lease.Remaining())
@@ -90,7 +89,6 @@ func TestClose_KeepsOnlyHeldKeys(t *testing.T) {
 		}
 		require.Equal(t, coordinator.StateReleased, finishing.State())
 		require.Nil(t, c.Node(2).Inspect(t, "finishing").Holder)
-		require.Nil(t, c.Node(2).Inspect(t, "cached").Holder)
 		require.Greater(t, next.Lease().Token(), lease.Token())
 		require.False(t, time.Now().Before(validUntil), "the key passed on before its TTL")
 		c.WaitOtherLeader(t, "key", n.ID())

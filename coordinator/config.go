@@ -24,10 +24,9 @@ const DefaultTTL = 15 * time.Second
 
 // Defaults for [Limits].
 const (
-	defaultMaxKeys       = 64
-	defaultMaxWaiters    = 10_000
-	defaultMaxRequests   = 1_000_000
-	defaultMaxCachedKeys = 4096
+	defaultMaxKeys     = 64
+	defaultMaxWaiters  = 10_000
+	defaultMaxRequests = 1_000_000
 )
 
 // ClientConfig configures a client. Cluster, Seeds and TLS are required. For other
@@ -83,14 +82,8 @@ type Limits struct {
 	// MaxRequests is the maximum number of held leases and waiting requests in this
 	// process. Further requests fail with ErrQueueFull. The default is 1,000,000.
 	//
-	// Whatever its value, a process has at most 65,536 in each group. The idle leases of WithCache
-	// count toward that, but are released to make room.
+	// Whatever its value, a process has at most 65,536 in each group.
 	MaxRequests int
-
-	// MaxCachedKeys is the maximum number of idle leases that WithCache keeps in each group. At
-	// the limit, the lease closest to its timeout is released. A client also releases a group's
-	// idle leases when its tenant reaches its quota of ClientLimits.MaxBytes. The default is 4,096.
-	MaxCachedKeys int
 }
 
 // withDefaults fills in the fields that member.Config also has.
@@ -100,7 +93,6 @@ func (c ClientConfig) withDefaults() ClientConfig {
 	c.Limits.MaxKeys = cmp.Or(c.Limits.MaxKeys, defaultMaxKeys)
 	c.Limits.MaxWaiters = cmp.Or(c.Limits.MaxWaiters, defaultMaxWaiters)
 	c.Limits.MaxRequests = cmp.Or(c.Limits.MaxRequests, defaultMaxRequests)
-	c.Limits.MaxCachedKeys = cmp.Or(c.Limits.MaxCachedKeys, defaultMaxCachedKeys)
 	return c
 }
 
@@ -119,7 +111,6 @@ func (c ClientConfig) validateCommon(check *setting.Checker, electionTimeout, ma
 		check.Addf("%v is %d: must be 1 to %d", setting.MaxKeys, c.Limits.MaxKeys, statemachine.MaxClaims)
 	}
 	check.Positive(setting.MaxWaiters, c.Limits.MaxWaiters)
-	check.Positive(setting.MaxCachedKeys, c.Limits.MaxCachedKeys)
 	check.Positive(setting.MaxRequests, c.Limits.MaxRequests)
 	for i, o := range c.Observers {
 		if o == nil {

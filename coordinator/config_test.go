@@ -13,7 +13,7 @@ import (
 func TestConfig_Defaults(t *testing.T) {
 	c := ClientConfig{}.withDefaults()
 	require.Equal(t, 15*time.Second, c.TTL)
-	require.Equal(t, Limits{MaxKeys: 64, MaxWaiters: 10_000, MaxRequests: 1_000_000, MaxCachedKeys: 4096}, c.Limits)
+	require.Equal(t, Limits{MaxKeys: 64, MaxWaiters: 10_000, MaxRequests: 1_000_000}, c.Limits)
 }
 
 func TestConfig_AcceptsBoundaryValues(t *testing.T) {

@@ -263,7 +263,7 @@ func (c *Coordinator) disconnect() {
 }
 
 // Shutdown stops the coordinator gracefully. It fails new and waiting calls with
-// [ErrClosed], releases cached keys, and waits until every held lease is released or lost.
+// [ErrClosed] and waits until every held lease is released or lost.
 // It waits up to one TTL for a revoked lease to be released. It then stops the coordinator as
 // Close does, which takes at most member.Config.MaxCloseDuration.
 //
@@ -312,14 +312,11 @@ func (c *Coordinator) waitHandover(ctx context.Context) {
 	}
 }
 
-// drain stops accepting requests, releases the cached keys, and waits for the holders of the others.
+// drain stops accepting requests, and waits for the holders.
 // If ctx is done first, the error names a lease that was not released.
 func (c *Coordinator) drain(ctx context.Context) error {
 	requests := c.stopAccepting(ErrClosed)
 	c.beginHandover()
-	for _, g := range c.view().knownGroups() {
-		g.inputs.put((*session.Session).DisableCache)
-	}
 	for _, s := range requests {
 		if err := s.drain(ctx); err != nil {
 			return s.error("Shutdown", OutcomeApplied, err)
@@ -441,11 +438,11 @@ func (c *Coordinator) closeSessions() {
 			continue
 		}
 		closing = append(closing, g)
-		g.inputs.put((*session.Session).Close)
+		g.inputs.Put((*session.Session).Close)
 	}
 	// One round trip is not enough if the commands need several batches, or a batch is overtaken.
 	for len(open) > 0 && roundTrip(ctx, nil, open...) {
-		open = slices.DeleteFunc(open, (*group).allConfirmed)
+		open = slices.DeleteFunc(open, func(g *group) bool { return g.allConfirmed(ctx) })
 	}
 	for _, g := range closing {
 		select {

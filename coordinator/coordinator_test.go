@@ -169,7 +169,7 @@ func TestLookupRequest_HeldAfterLocalHandoff(t *testing.T) {
 			return err
 		})
 		g := c.view().groupOf(key1)
-		g.inputs.put(func(s *session.Session, now clock.Instant) {
+		g.inputs.Put(func(s *session.Session, now clock.Instant) {
 			for ref := range g.roundTrips {
 				s.CancelRoundTrip(ref)
 				g.handleEffect(session.RoundTripDone{Ref: ref}, now)
@@ -183,7 +183,7 @@ func TestLookupRequest_HeldAfterLocalHandoff(t *testing.T) {
 func TestLive_ReportsStalledLoops(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		resume := make(chan struct{})
-		c.view().groups[1].inputs.put(func(*session.Session, clock.Instant) { <-resume })
+		c.view().groups[1].inputs.Put(func(*session.Session, clock.Instant) { <-resume })
 		b.applyingSince = time.Now()
 
 		time.Sleep(30*time.Second - time.Millisecond)

@@ -85,7 +85,7 @@ func WithSecret(secret string) DetachOption {
 //
 // d must be positive and at most 24 hours. Clock drift, restarts, recoveries, policies and quotas affect
 // it as they do [WithMinHold]. A lock-delay starts when the detached lock expires. A lease that uses
-// WithCache or WithMaxHold cannot be detached.
+// WithMaxHold cannot be detached.
 //
 // Detach blocks for two commits. In an outage it waits until ctx is done or the lease ends. The error
 // wraps the context's error, [ErrInvalid], [ErrPermissionDenied], [ErrQueueFull], [ErrUnavailable], [ErrClosed],
@@ -103,15 +103,15 @@ func (l *Lease) Detach(ctx context.Context, d time.Duration, opts ...DetachOptio
 	if o.secret == "" {
 		p.addf("secret is empty")
 	}
-	if s.cached || part.maxHoldEnd != 0 {
-		p.addf("a lease that uses WithCache or WithMaxHold cannot be detached: acquire the key without that option")
+	if part.maxHoldEnd != 0 {
+		p.addf("a lease that uses WithMaxHold cannot be detached: acquire the key without that option")
 	}
 	if err := p.err(op, l.Key()); err != nil {
 		return "", err
 	}
 	// Queue PrepareDetach before checking the lease. Otherwise another goroutine could release the lease
 	// between the two, and the session could hand off the key while this call has the group mark the lease.
-	part.group.inputs.put(func(sess *session.Session, _ clock.Instant) { sess.PrepareDetach(part.ref) })
+	part.group.inputs.Put(func(sess *session.Session, _ clock.Instant) { sess.PrepareDetach(part.ref) })
 	if err := s.err(); err != nil {
 		return "", s.error(op, OutcomeNotApplied, err)
 	}
@@ -168,7 +168,7 @@ func (s *leaseState) endMarked() error {
 	if err == nil {
 		s.markReleasingLocked()
 		s.endLocked(ErrReleased, LossUnknown, now)
-		part.group.inputs.put(func(sess *session.Session, now clock.Instant) { wasHeld <- sess.Detach(part.ref, now) })
+		part.group.inputs.Put(func(sess *session.Session, now clock.Instant) { wasHeld <- sess.Detach(part.ref, now) })
 		s.maybeFinishLocked()
 	}
 	s.mu.Unlock()

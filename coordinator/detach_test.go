@@ -57,12 +57,10 @@ func TestDetach_Refusals(t *testing.T) {
 		n := c.AddClientAs("app")
 		app := n.Coordinator()
 
-		for _, opt := range []coordinator.AcquireOption{coordinator.WithCache(time.Second), coordinator.WithMaxHold(time.Hour)} {
-			lease := n.Acquire(t, "k", opt)
-			_, err := lease.Detach(ctx, time.Second)
-			require.ErrorIs(t, err, coordinator.ErrInvalid)
-			harness.Release(t, lease)
-		}
+		limited := n.Acquire(t, "k", coordinator.WithMaxHold(time.Hour))
+		_, err := limited.Detach(ctx, time.Second)
+		require.ErrorIs(t, err, coordinator.ErrInvalid)
+		harness.Release(t, limited)
 		lease := n.Acquire(t, "k")
 		handle := coordinator.NewHandle("k", lease.Token(), "owner")
 		refused := map[time.Duration]error{0: coordinator.ErrInvalid, 25 * time.Hour: coordinator.ErrInvalid, time.Hour: coordinator.ErrPermissionDenied}
@@ -71,7 +69,7 @@ func TestDetach_Refusals(t *testing.T) {
 			require.ErrorIs(t, err, want)
 		}
 		require.ErrorContains(t, app.ReleaseDetached(ctx, handle), "not detached yet")
-		_, err := lease.Detach(lease.Context(), time.Minute, coordinator.WithSecret("owner"))
+		_, err = lease.Detach(lease.Context(), time.Minute, coordinator.WithSecret("owner"))
 		require.NoError(t, err)
 		_, err = lease.Detach(ctx, time.Minute)
 		require.ErrorIs(t, err, coordinator.ErrReleased)

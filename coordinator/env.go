@@ -84,10 +84,9 @@ func (opener) ReadCommon(env *setting.Env) ClientConfig {
 		Cluster: env.String(setting.Cluster),
 		TTL:     env.Duration(setting.TTL),
 		Limits: Limits{
-			MaxKeys:       env.NonzeroInt(setting.MaxKeys),
-			MaxWaiters:    env.NonzeroInt(setting.MaxWaiters),
-			MaxRequests:   env.NonzeroInt(setting.MaxRequests),
-			MaxCachedKeys: env.NonzeroInt(setting.MaxCachedKeys),
+			MaxKeys:     env.NonzeroInt(setting.MaxKeys),
+			MaxWaiters:  env.NonzeroInt(setting.MaxWaiters),
+			MaxRequests: env.NonzeroInt(setting.MaxRequests),
 		},
 	}
 }

@@ -788,30 +788,6 @@ func ExampleDeadlockError() {
 	// transferred
 }
 
-// Only the first acquire needs a commit.
-func ExampleWithCache() {
-	ctx := context.Background()
-	c, cleanup := openTemp(ctx)
-	defer cleanup()
-
-	var previous token.Token
-	for range 3 {
-		lease, err := c.Acquire(ctx, "account/7", coordinator.WithCache(time.Minute))
-		if err != nil {
-			log.Fatal(err)
-		}
-		fmt.Println("higher token:", lease.Token() > previous)
-		previous = lease.Token()
-		if err := lease.Release(ctx); err != nil {
-			log.Fatal(err)
-		}
-	}
-	// Output:
-	// higher token: true
-	// higher token: true
-	// higher token: true
-}
-
 // A member can use certificates that have only DNS names.
 func ExampleConfig_dnsCertificates() {
 	var cfg member.Config

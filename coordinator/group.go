@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math"
 	"runtime"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -22,13 +21,15 @@ import (
 
 // group drives this process's session with one Raft group. The session does no I/O:
 // a single goroutine passes inputs to it and performs the effects that it
-// returns. The only exception is inline.
+// returns.
 type group struct {
-	c             *Coordinator
-	view          *clusterView
-	id            statemachine.GroupID
-	route         *router.Route
-	inputs        mailbox
+	c     *Coordinator
+	view  *clusterView
+	id    statemachine.GroupID
+	route *router.Route
+	// inputs never blocks, so the apply loop may add to it. Its length is bounded indirectly, by the
+	// open calls and the unprocessed log entries.
+	inputs        *wait.Queue[input]
 	stop          chan struct{} // closed by clusterView.close
 	stopped       chan struct{} // closed when run returns
 	sessionClosed chan struct{} // closed when the group has closed the session
@@ -42,10 +43,7 @@ type group struct {
 	// lastSetFailed is set if the latest request for several groups to reach this one failed here. See roundSize.
 	lastSetFailed atomic.Bool
 
-	// mu guards the remaining fields. The group goroutine holds it except while it waits.
-	mu     sync.Mutex
-	wakeAt clock.Instant // when that wait ends at the latest; 0 before the first one
-
+	// Only the group goroutine uses the remaining fields.
 	session    *session.Session
 	pacer      *router.PacedGroup
 	calls      map[session.Ref]*call
@@ -83,7 +81,7 @@ func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *gr
 		view:          v,
 		id:            route.Group,
 		route:         route,
-		inputs:        mailbox{Queue: wait.NewQueue[input]()},
+		inputs:        wait.NewQueue[input](),
 		stop:          make(chan struct{}),
 		stopped:       make(chan struct{}),
 		sessionClosed: make(chan struct{}),
@@ -94,7 +92,6 @@ func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *gr
 			Nonce:       newNonce,
 			Attempt:     cluster.ElectionTimeout,
 			Backoff:     cluster.ElectionTimeout / retriesPerElection,
-			MaxCached:   c.cfg.Limits.MaxCachedKeys,
 		}),
 		calls:        map[session.Ref]*call{},
 		leases:       map[session.Ref]*groupLease{},
@@ -142,7 +139,7 @@ func roundTrip(ctx context.Context, abort <-chan struct{}, groups ...*group) boo
 	for i, g := range groups {
 		refs[i] = g.c.newRef()
 		reached[i] = make(chan struct{})
-		g.inputs.put(func(s *session.Session, now clock.Instant) {
+		g.inputs.Put(func(s *session.Session, now clock.Instant) {
 			g.roundTrips[refs[i]] = reached[i]
 			s.RoundTrip(refs[i], now)
 		})
@@ -156,7 +153,7 @@ func roundTrip(ctx context.Context, abort <-chan struct{}, groups ...*group) boo
 		case <-abort:
 		}
 		all = false
-		g.inputs.put(func(s *session.Session, _ clock.Instant) {
+		g.inputs.Put(func(s *session.Session, _ clock.Instant) {
 			s.CancelRoundTrip(refs[i])
 			delete(g.roundTrips, refs[i])
 		})
@@ -164,11 +161,17 @@ func roundTrip(ctx context.Context, abort <-chan struct{}, groups ...*group) boo
 	return all
 }
 
-// allConfirmed reports whether the session has no command that is pending or in flight.
-func (g *group) allConfirmed() bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.session.Unconfirmed() == 0
+// allConfirmed reports whether the session has no command that is pending or in flight. It returns
+// false if ctx is done first.
+func (g *group) allConfirmed(ctx context.Context) bool {
+	confirmed := make(chan bool, 1)
+	g.inputs.Put(func(s *session.Session, _ clock.Instant) { confirmed <- s.Unconfirmed() == 0 })
+	select {
+	case all := <-confirmed:
+		return all
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // run is the group goroutine.
@@ -183,7 +186,6 @@ func (g *group) run() {
 	timer := time.NewTimer(forever)
 	defer timer.Stop()
 	g.watchdog.Begin()
-	g.mu.Lock()
 	for {
 		now := g.c.now()
 		g.step((*session.Session).FlushUrgent, now)
@@ -195,10 +197,7 @@ func (g *group) run() {
 			g.persistent = true
 			g.emitRenewal()
 		}
-		sleep := min(g.nextWakeup(now), protocol.MaxTTL) // so that wakeAt cannot overflow
-		timer.Reset(sleep)
-		g.wakeAt = now.Add(sleep)
-		g.mu.Unlock()
+		timer.Reset(g.nextWakeup(now))
 		g.watchdog.End()
 
 		select {
@@ -206,43 +205,11 @@ func (g *group) run() {
 			return
 		case <-timer.C:
 			g.watchdog.Begin()
-			g.mu.Lock()
 		case <-g.inputs.Ready():
 			g.watchdog.Begin()
-			g.mu.Lock()
 			g.drain()
 			g.yieldToCallers()
 		}
-	}
-}
-
-// inline calls put, which adds inputs. If enabled is set and the group goroutine is waiting,
-// inline handles them on the calling goroutine. Waking the group goroutine would take longer
-// than the rest of a cached acquire or release.
-func (g *group) inline(enabled bool, put func()) {
-	if !enabled || !g.mu.TryLock() {
-		put()
-		return
-	}
-	defer g.mu.Unlock()
-	if g.wakeAt == 0 { // the group goroutine has not started, so the router may not be ready
-		put()
-		return
-	}
-	g.inputs.muted.Store(true)
-	put()
-	g.inputs.muted.Store(false)
-	wasSettled := g.session.Settled()
-	now := g.drain()
-
-	// The group goroutine is still waiting, with a timer from before these inputs. Wake it if
-	// they left it something to do. That includes telling the pacer of a settled batch: drain
-	// also handles the inputs of other goroutines, such as an applied entry. If the pacer were
-	// not told, it would count the batch as in flight and keep other groups waiting.
-	mustOpen := g.session.ID() == 0
-	mustTellPacer := g.session.Settled() != wasSettled
-	if mustOpen || mustTellPacer || g.session.HasBatch(now) || g.nextWakeup(now) < g.wakeAt.Sub(now) {
-		g.inputs.Wake()
 	}
 }
 
@@ -254,12 +221,12 @@ func (g *group) nextWakeup(now clock.Instant) time.Duration {
 	return max(0, wait)
 }
 
-// drain handles all pending inputs, and returns the clock reading that it passed to them.
+// drain handles all pending inputs.
 //
 // One reading, taken after the inputs arrived, serves for all of them. It is slightly old for
 // the later inputs, but that adds no risk: the process can be paused right after any reading,
 // so the session has to be safe with an old one anyway.
-func (g *group) drain() clock.Instant {
+func (g *group) drain() {
 	g.woken = 0
 	g.handoff = false
 	inputs := g.inputs.Take()
@@ -268,7 +235,6 @@ func (g *group) drain() clock.Instant {
 		g.step(in, now)
 	}
 	clear(inputs)
-	return now
 }
 
 // step handles one input and its effects.
@@ -458,7 +424,7 @@ func (g *group) Applied(index statemachine.Index, events []statemachine.Event) {
 	if g.c.events.enabled() {
 		began = g.applyBegan()
 	}
-	g.inputs.put(func(s *session.Session, now clock.Instant) {
+	g.inputs.Put(func(s *session.Session, now clock.Instant) {
 		if index <= s.Index() {
 			return // another member has delivered this entry
 		}
@@ -495,7 +461,7 @@ func (g *group) countExpiries(events []statemachine.Event) {
 
 // Installed implements router.Sink.
 func (g *group) Installed(state statemachine.SessionState) {
-	g.inputs.put(func(s *session.Session, now clock.Instant) { s.Installed(state, now) })
+	g.inputs.Put(func(s *session.Session, now clock.Instant) { s.Installed(state, now) })
 	g.c.env.OnChange()
 }
 
@@ -508,11 +474,11 @@ func (g *group) Leader(info protocol.LeaderInfo) {
 
 // Failed implements router.Sink.
 func (g *group) Failed(batch statemachine.BatchNumber, attempt int) {
-	g.inputs.put(func(s *session.Session, now clock.Instant) { s.AttemptFailed(batch, attempt, now) })
+	g.inputs.Put(func(s *session.Session, now clock.Instant) { s.AttemptFailed(batch, attempt, now) })
 }
 
 // Resend implements router.Sink.
-func (g *group) Resend() { g.inputs.put((*session.Session).Resend) }
+func (g *group) Resend() { g.inputs.Put((*session.Session).Resend) }
 
 // maxHandoffYield limits how long a chain of local handoffs can delay the next
 // batch. It is shorter than a typical commit.
@@ -569,18 +535,3 @@ func (y *yieldPolicy) run(callers int, start time.Time) time.Time {
 
 // input is a unit of work for the group goroutine.
 type input func(s *session.Session, now clock.Instant)
-
-// mailbox is a FIFO queue of inputs with one consumer. put never blocks, so it is
-// safe to call from the apply loop. The length is bounded indirectly, by the open
-// calls and the unprocessed log entries.
-type mailbox struct {
-	*wait.Queue[input]
-	muted atomic.Bool // Take is about to be called, so put need not wake the consumer
-}
-
-func (m *mailbox) put(in input) {
-	m.Add(in)
-	if !m.muted.Load() {
-		m.Wake()
-	}
-}

@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
-	"github.com/palisade-go/palisade/coordinator/internal/callerside/router"
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -271,25 +270,5 @@ func TestGroup_RevokesBeforePublishingRenewal(t *testing.T) {
 		require.ErrorIs(t, lease.Err(), ErrRevoked)
 		require.Equal(t, before, atLoss)
 		require.Greater(t, g.lastRenewal.Load(), before)
-	})
-}
-
-// A caller that runs inline can consume an entry without waking the group goroutine.
-func TestGroup_InlineReportsSettledBatchToPacer(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
-		g, p := c.view().groups[0], router.NewPacer(1)
-		g.mu.Lock()
-		g.pacer = p.Add(func() {})
-		g.mu.Unlock()
-		proposed := make(chan func(), 1)
-		b.setFault(1, func(apply func(), _ func(error)) { proposed <- apply })
-		result := spawnAcquire(t.Context(), c, []string{key1})
-		b.setFault(1, nil)
-
-		g.inline(true, <-proposed)
-		require.NoError(t, <-result)
-		synctest.Wait()
-		const heavyLoad = 100
-		require.True(t, p.Add(func() {}).Step(true, true, heavyLoad), "another group must wait")
 	})
 }

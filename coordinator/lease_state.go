@@ -52,7 +52,6 @@ type leaseState struct {
 	unfinished  int32      // number of groups that may still have the request
 	phase       leasePhase // changed only by transitionLocked
 	interrupted bool       // the function passed to Do panicked or called runtime.Goexit
-	cached      bool       // immutable; the request uses WithCache
 	hasID       bool       // immutable; the request uses WithRequestID
 }
 
@@ -88,7 +87,6 @@ func (c *Coordinator) newLeaseState(r *request) *leaseState {
 		events: c.newEventState(r),
 		since:  r.began,
 		phase:  phaseAcquiring,
-		cached: r.hasCache,
 		hasID:  r.hasID,
 	}
 	if r.shared || r.hasPermits || len(r.sharedKeys) > 0 {
@@ -344,7 +342,7 @@ func (s *leaseState) errLocked(now clock.Instant) error {
 			// The session may be about to handle a renewal with a clock reading from before
 			// the deadline. It would then consider the part valid and go on renewing it,
 			// although the holder has been told of the loss.
-			p.group.inputs.put(func(sess *session.Session, now clock.Instant) { sess.MarkLost(p.ref, now) })
+			p.group.inputs.Put(func(sess *session.Session, now clock.Instant) { sess.MarkLost(p.ref, now) })
 			s.loseLocked(reason, nil, now)
 		}
 	}
@@ -530,7 +528,7 @@ func (s *leaseState) terminate(cause error, reason LossReason) {
 	if !s.phase.delivered() {
 		s.releasePartsLocked()
 		if cl := s.call; cl != nil {
-			cl.group.inputs.put(func(sess *session.Session, now clock.Instant) { sess.Cancel(cl.ref, now) })
+			cl.group.inputs.Put(func(sess *session.Session, now clock.Instant) { sess.Cancel(cl.ref, now) })
 		}
 	}
 }
@@ -582,15 +580,6 @@ func (s *leaseState) release(ctx context.Context) error {
 
 // releaseAsync implements Lease.ReleaseAsync.
 func (s *leaseState) releaseAsync(op string) (err error) {
-	if !s.cached {
-		return s.startRelease(op)
-	}
-	// parts no longer changes once a caller has the lease.
-	s.parts[0].group.inline(true, func() { err = s.startRelease(op) })
-	return err
-}
-
-func (s *leaseState) startRelease(op string) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.c.now()
@@ -641,7 +630,7 @@ func (s *leaseState) releasePartsLocked() {
 		end = (*session.Session).Release
 	}
 	for _, p := range s.parts {
-		p.group.inputs.put(func(sess *session.Session, now clock.Instant) { end(sess, p.ref, now) })
+		p.group.inputs.Put(func(sess *session.Session, now clock.Instant) { end(sess, p.ref, now) })
 	}
 }
 

@@ -25,12 +25,11 @@ type acquireOptions struct {
 	id          string
 
 	minHold, lockDelay time.Duration
-	cache              time.Duration
 	permits, capacity  int
 	sharedKeys         []string
 
-	shared, hasPermits, hasMinHold, hasLockDelay, hasTTL   bool
-	exclusive, hasWaitTimeout, hasMaxHold, hasID, hasCache bool
+	shared, hasPermits, hasMinHold, hasLockDelay, hasTTL bool
+	exclusive, hasWaitTimeout, hasMaxHold, hasID         bool
 }
 
 // Mode determines which leases can hold a key at the same time.
@@ -129,26 +128,6 @@ func WithMinHold(d time.Duration) AcquireOption {
 // apply to keys that the acquire call never returned.
 func WithLockDelay(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.lockDelay, o.hasLockDelay = d, true }
-}
-
-// WithCache makes the process keep the lease for up to d after Release. Meanwhile, a request for
-// the key that also uses WithCache, with the same TTL and metadata, is granted from memory with a
-// greater token. d must be positive and at most 24 hours.
-//
-// Any other request recalls the key: it asks this process to release the lease, which adds
-// one commit to Acquire and two to TryAcquire. Until the recall arrives, this process can
-// still grant the key from memory. TryAcquire waits for the recall's result. If this
-// process crashes or is partitioned, even an idle key stays locked until its TTL passes,
-// and TryAcquire returns [ErrUnavailable]. If a request is already waiting, it may return
-// [ErrLocked] instead.
-//
-// The group sees consecutive grants from memory as one lease. Inspect and Watch report its first
-// token, with Holder.Cached set, and Revoke ends whichever grant is current.
-//
-// WithCache applies only to one exclusive key. It cannot be combined with WithMaxHold,
-// WithMinHold, WithLockDelay or WithRequestID. See also Limits.MaxCachedKeys.
-func WithCache(d time.Duration) AcquireOption {
-	return func(o *acquireOptions) { o.cache, o.hasCache = d, true }
 }
 
 // WithTTL sets how long the lease survives without a renewal, from
@@ -283,17 +262,6 @@ func (c *Coordinator) validate(r *request, p problems) error {
 		p.checkLen("request ID", r.id, statemachine.MaxRequestIDBytes)
 	}
 	r.validateMode(&p)
-	switch {
-	case !r.hasCache:
-	case r.exclusive:
-		p.addf("WithCache cannot be used here, because other processes must see each change of holder")
-	case r.cache <= 0 || r.cache > protocol.MaxTTL:
-		p.addf("cache time is %v: must be positive and at most %v", r.cache, protocol.MaxTTL)
-	case len(r.keys) != 1 || r.access(r.keys[0]).Mode != ModeExclusive:
-		p.addf("WithCache requires one exclusive key")
-	case r.hasMaxHold || r.hasMinHold || r.hasLockDelay || r.hasID:
-		p.addf("WithCache cannot be combined with WithMaxHold, WithMinHold, WithLockDelay or WithRequestID")
-	}
 	switch {
 	case r.hasMinHold && (r.minHold <= 0 || r.minHold > statemachine.MaxMinHold):
 		p.addf("minimum hold is %v: must be positive and at most %v", r.minHold, statemachine.MaxMinHold)

@@ -15,8 +15,8 @@ import (
 // keys of r must have been assigned to groups.
 //
 // The members enforce the policy whatever this function does, but they see only the requests that
-// reach them. A grant from the cache does not. Nor does the part of an AcquireAll that comes after
-// one that waits, so the call could hold and queue for keys for a long time, only to be denied.
+// reach them. The part of an AcquireAll that comes after one that waits does not,
+// so the call could hold and queue for keys for a long time, only to be denied.
 func (c *Coordinator) applyPolicy(ctx context.Context, r *request) error {
 	if err := r.view.router.Denied(); err != nil {
 		return err

@@ -48,8 +48,6 @@ type Holder struct {
 	Trace string
 	// Revoked reports that the lease was revoked but has not ended yet.
 	Revoked bool
-	// Cached reports that the lease uses WithCache, so it may be idle.
-	Cached bool
 	// Delay is nonzero if the lease has ended but still keeps the key locked.
 	Delay Delay
 }
@@ -81,8 +79,6 @@ func (h Holder) describe() string {
 	mode := ""
 	if h.Access.Mode != ModeExclusive {
 		mode = fmt.Sprintf(" as %v", h.Access)
-	} else if h.Cached {
-		mode = " or cached"
 	}
 	s := fmt.Sprintf("held%s by %v with token %s since about %s", mode, h.Process, h.Token, h.Since.UTC().Format(time.RFC3339))
 	if h.Revoked {
@@ -113,7 +109,6 @@ func holderOf(h statemachine.Holder) Holder {
 		},
 		Trace:   h.Trace,
 		Revoked: h.Revoked,
-		Cached:  h.Cache != statemachine.CacheNone,
 		Delay:   delay,
 	}
 }

@@ -32,8 +32,7 @@ import (
 // Revoke has no effect, but still returns nil, if the request ends during the call. A waiter that
 // expires at that moment joins the queue again with a new token.
 //
-// Revoke never affects another lease on the key, so it is safe to repeat. However, consecutive
-// grants from memory count as one lease; see [WithCache]. The error wraps one of the following:
+// Revoke never affects another lease on the key, so it is safe to repeat. The error wraps one of the following:
 //   - [ErrNotFound]: the request does not exist, or has already ended. If it has left a delay,
 //     the error says so; see [WithEndDelay].
 //   - [ErrUnavailable]: ctx was done, or the group did not respond in time, as for Inspect.

@@ -166,7 +166,7 @@ const confirmDelayDivisor = 20
 // confirm therefore sends it after a delay, and only if the part is still held. Tries wait meanwhile.
 func (cl *call) confirm(lazy bool) {
 	send := func() {
-		cl.group.inputs.put(func(s *session.Session, _ clock.Instant) { s.ConfirmUse(cl.ref) })
+		cl.group.inputs.Put(func(s *session.Session, _ clock.Instant) { s.ConfirmUse(cl.ref) })
 	}
 	if !lazy {
 		send()

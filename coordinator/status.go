@@ -157,7 +157,7 @@ type GroupStatus struct {
 // The totals are replicated: members with the same AppliedIndex report the same ones, even after a restart.
 //
 // A request for several keys counts once in each of their groups. An acquire that reuses a lease,
-// through [WithCache] or [WithRequestID], never reaches the group and is not counted.
+// through [WithRequestID], never reaches the group and is not counted.
 type Traffic struct {
 	Grants      uint64 // leases granted, at once or after a wait
 	Waits       uint64 // requests that joined a queue

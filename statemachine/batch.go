@@ -124,11 +124,6 @@ type Options struct {
 	// LockDelay keeps the claims in place for this long after the lease expires, is
 	// revoked or abandoned, or its session closes.
 	LockDelay time.Duration
-	// Tokens, if nonzero, lets the session cache the lease: it may grant the key repeatedly
-	// from memory, using this many consecutive tokens. They are reserved when the request is
-	// accepted, so they precede the tokens of all later waiters. The request must have one
-	// exclusive claim, and no max hold, minimum hold or lock-delay.
-	Tokens uint32
 	// Holding lists leases that the caller will not release while this request waits.
 	// Nested is set if the caller detects deadlocks. The machine only stores these
 	// fields. The claim to a lease of another owner has no effect; see [Machine.WaitQueues].
@@ -142,11 +137,8 @@ type Options struct {
 // HasDelay reports whether the claims can outlast the lease.
 func (o Options) HasDelay() bool { return o.MinHold != 0 || o.LockDelay != 0 }
 
-// tokens returns the number of tokens that the request reserves.
-func (o Options) tokens() uint64 { return max(1, uint64(o.Tokens)) }
-
 func (o Options) isZero() bool {
-	return o.Permits == 0 && o.Capacity == 0 && o.Tokens == 0 && !o.HasDelay() && len(o.Holding) == 0 && !o.Nested && !o.Tentative
+	return o.Permits == 0 && o.Capacity == 0 && !o.HasDelay() && len(o.Holding) == 0 && !o.Nested && !o.Tentative
 }
 
 // Cancel dequeues the sender's request, or releases it if it has been granted. It
@@ -165,25 +157,10 @@ type Release struct {
 	Abandoned bool
 }
 
-// ConfirmUse tells the group that a lease is in use. The group cannot know that in two cases:
-//
-//   - A cached lease may be idle. ConfirmUse answers [Recalled], and the sender promises to release
-//     the lease after this use.
-//   - A lease with Options.Tentative may be withdrawn.
-//
-// In both, another process waits for the answer before it reports the key as locked. The command
-// is a no-op for any other lease.
+// ConfirmUse tells the group that a lease with Options.Tentative is in use, and will not be withdrawn.
+// Another process waits for that before it reports the key as locked. The command is a no-op for any
+// other lease.
 type ConfirmUse struct{ Seq Seq }
-
-// CacheState is the state of a lease that has Options.Tokens.
-type CacheState uint8
-
-// The cache states. The values are stored on disk.
-const (
-	CacheNone     CacheState = 0 // the lease is in use
-	CacheActive   CacheState = 1 // only the session knows whether the lease is in use
-	CacheRecalled CacheState = 2 // the session must send Release or ConfirmUse
-)
 
 // CloseSession ends the session's requests and deletes the session. If there are
 // more than one [Expire] could end, the session remains until the leader
@@ -348,8 +325,6 @@ const (
 	MaxClaims = 128
 	// MaxHolding is the maximum length of Options.Holding.
 	MaxHolding = 128
-	// MaxTokens is the maximum of Options.Tokens.
-	MaxTokens = 4096
 	// MaxReasonBytes is the maximum length of each field of a Revocation.
 	MaxReasonBytes = 512
 	// MaxRevoked is the maximum length of Session.Revoked.
@@ -386,12 +361,7 @@ func (c Acquire) wellFormed() bool {
 		c.MinHold >= 0 && c.MinHold <= MaxMinHold &&
 		c.LockDelay >= 0 && c.LockDelay <= MaxLockDelay &&
 		len(c.Holding) <= MaxHolding &&
-		wellFormedClaims(c.Claims, c.Capacity > 0) &&
-		c.Tokens <= MaxTokens && (c.Tokens == 0 || c.cacheable())
-}
-
-func (c Acquire) cacheable() bool {
-	return len(c.Claims) == 1 && c.Claims[0].Mode == Exclusive && c.MaxHold == 0 && !c.HasDelay()
+		wellFormedClaims(c.Claims, c.Capacity > 0)
 }
 
 func wellFormedClaims(claims []Claim, semaphore bool) bool {

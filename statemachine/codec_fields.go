@@ -55,7 +55,7 @@ func optional[T any](r *fieldReader) T {
 // The numbers of fields, including those of embedded structs.
 const (
 	claimFields   = 2
-	acquireFields = 17
+	acquireFields = 16
 	recordFields  = 10
 )
 
@@ -86,7 +86,6 @@ func decodeAcquire(d *msgpack.Decoder, a *Acquire) error {
 	a.Capacity = uint32(r.uint())
 	a.MinHold = time.Duration(r.int())
 	a.LockDelay = time.Duration(r.int())
-	a.Tokens = uint32(r.uint())
 	a.Holding = optional[[]LeaseRef](r)
 	a.Nested = r.bool()
 	a.Tentative = r.bool()

@@ -25,12 +25,10 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 	exceeded := m.checkAcquireQuotas(s, c)
 	switch {
 	case mismatch != nil:
-		m.recall(c.Claims)
 		info.holders = m.holders(c.Claims)
 		info.mismatch = mismatch
 		m.rejectCommand(info, RejectedMismatch)
 	case !free && !c.Wait:
-		m.recall(c.Claims)
 		info.holders = m.holders(c.Claims)
 		m.preferTentative(info.holders)
 		m.rejectCommand(info, RejectedLocked)
@@ -44,7 +42,7 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 		m.rejectCommand(info, RejectedSessionFull)
 	case s.exceedsTTLs(c.TTL):
 		m.rejectCommand(info, RejectedQuota)
-	case m.exhausted(c.tokens()):
+	case m.exhausted():
 		// Reject even a request that could wait, because it could never be granted.
 		m.rejectCommand(info, RejectedExhausted)
 	default:
@@ -66,33 +64,12 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 	}
 }
 
-// recall asks the sessions that cache the claimed keys whether those are in use.
-//
-// A cached lease looks held to the machine even if no caller uses it, so a request that does
-// not wait would be rejected for as long as the cache lasts. The session answers Recalled
-// with Release if the lease is idle and with ConfirmUse if it is not, and the rejected process
-// can then try again. A key with waiters is skipped, because it would go to them in either
-// case.
-func (m *Machine) recall(claims []Claim) {
-	for _, claim := range claims {
-		if front, inUse := m.keys.get(claim.Key); inUse && front.waiters == 0 && front.request.ext().cache == CacheActive {
-			front.request.mutableExt().cache = CacheRecalled
-			m.changed(front.request)
-			m.emit(Recalled{front.request.id()})
-		}
-	}
-}
-
 func (m *Machine) confirmUse(s *session, c ConfirmUse) {
-	if r, ok := s.requests.get(c.Seq); ok && r.awaitsConfirmUse() {
-		r.mutableExt().cache = CacheNone
+	if r, ok := s.requests.get(c.Seq); ok && r.ext().Tentative {
 		r.mutableExt().Tentative = false
 		m.changed(r)
 	}
 }
-
-// awaitsConfirmUse reports whether r's session has yet to say that r is in use.
-func (r *request) awaitsConfirmUse() bool { return r.ext().cache == CacheRecalled || r.ext().Tentative }
 
 // queuedEvent returns the Queued event for r.
 func (m *Machine) queuedEvent(r *request, holders []Holder) Queued {
@@ -196,20 +173,17 @@ func (m *Machine) addRequest(s *session, c Acquire) *request {
 	r := newRequest(c.Claims, requestOptions{c.MaxHold, c.RequestID, c.Metadata, c.Trace}, c.Options)
 	r.seq = c.Seq
 	r.ticket = m.meta.Counter + 1
-	m.meta.Counter += c.tokens()
-	if c.Tokens > 0 {
-		r.mutableExt().cache = CacheActive
-	}
+	m.meta.Counter = r.ticket
 	r.since = s.WallTime
 	r.bucket = s.bucket(c.TTL)
 	m.link(r)
 	return r
 }
 
-// exhausted reports whether the group has fewer than n tokens left. The counter never
+// exhausted reports whether the group has no token left. The counter never
 // wraps, so the condition is permanent.
-func (m *Machine) exhausted(n uint64) bool {
-	return m.meta.Counter > uint64(token.Max)-n
+func (m *Machine) exhausted() bool {
+	return m.meta.Counter >= uint64(token.Max)
 }
 
 // grant turns r into a lease. The caller must update the key queues afterwards.
@@ -387,12 +361,10 @@ func (m *Machine) revoke(c Revoke) {
 	m.startTimers(r, TimerRevoke)
 }
 
-// findToken returns the key's lease, waiter or delay that has reserved the given token, or nil.
-// A request with Options.Tokens reserves a block that starts at its own token. For a token
-// below the block, the unsigned difference wraps around and fails the comparison.
+// findToken returns the key's lease, waiter or delay that has the given token, or nil.
 func (m *Machine) findToken(key string, t token.Token) *request {
 	for e, _ := m.keys.get(key); e != nil; e = e.next {
-		if r := e.request; uint64(t-token.Token(r.ticket)) < r.ext().tokens() {
+		if r := e.request; token.Token(r.ticket) == t {
 			return r
 		}
 	}

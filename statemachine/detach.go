@@ -62,7 +62,7 @@ const (
 	RefusedAbsent  Refusal = iota + 1 // there is no such lease or detached lock
 	RefusedDigest                     // it has another digest
 	RefusedRevoked                    // the lease was revoked
-	RefusedInvalid                    // the duration is out of range, or the lease has several keys, a max hold or a block of tokens
+	RefusedInvalid                    // the duration is out of range, or the lease has several keys or a max hold
 	RefusedQuota                      // the delays of a member would exceed its quota
 )
 
@@ -79,7 +79,7 @@ func (m *Machine) CheckDetach(c Detach) Refusal {
 	// The quota of a client includes its leases already; see checkAcquireQuotas.
 	needsQuota := !s.Process.IsClient() && s.MaxBytes != 0 && !r.hasDetachment()
 	switch {
-	case !ValidDetachDuration(c.Duration), len(r.claims()) > 1, r.options().maxHold != 0, r.ext().Tokens != 0:
+	case !ValidDetachDuration(c.Duration), len(r.claims()) > 1, r.options().maxHold != 0:
 		return RefusedInvalid
 	case r.hasDetachment() && r.ext().detachment.Digest != c.Digest:
 		return RefusedDigest

@@ -9,7 +9,7 @@ import (
 
 // Event is a result of applying a batch: [SessionOpened], [SessionRejected],
 // [SessionDeleted], [Applied], [Granted], [Queued], [CommandRejected], [Contended],
-// [Recalled], [Revoked], [Ended], [TimerStarted], [TimerStopped] or [Resumed].
+// [Revoked], [Ended], [TimerStarted], [TimerStopped] or [Resumed].
 //
 // Every replica computes the same events, so a process can learn the outcome of
 // its requests from any of them.
@@ -138,14 +138,6 @@ type Contended struct {
 	Lease LeaseID `cbor:"1,keyasint,omitzero"`
 }
 
-// Recalled reports that a request was rejected only because of a cached lease, which may be
-// idle. The lease's session answers with [Release] or [ConfirmUse], and the sender of the
-// request can retry once the lease has left [CacheRecalled]. A request that waits causes
-// [Contended] instead, because it stays queued whether or not the lease is idle.
-type Recalled struct {
-	Lease LeaseID `cbor:"1,keyasint,omitzero"`
-}
-
 // Revoked reports that a lease or waiter was marked by [Revoke].
 type Revoked struct {
 	Lease      LeaseID `cbor:"1,keyasint,omitzero"`
@@ -203,12 +195,11 @@ type Holder struct {
 	Trace     string        `cbor:"8,keyasint,omitzero"`
 	TTL       time.Duration `cbor:"9,keyasint,omitzero"`
 	Access    `cbor:"10,keyasint,omitzero"`
-	Revoked   bool       `cbor:"11,keyasint,omitzero"`
-	Cache     CacheState `cbor:"12,keyasint,omitzero"`
+	Revoked   bool `cbor:"11,keyasint,omitzero"`
 	// Delay is zero for a lease. After the lease has ended, it is the first that is running of
 	// TimerDetached, TimerLockDelay and TimerMinHold.
-	Delay     TimerKind `cbor:"13,keyasint,omitzero"`
-	Tentative bool      `cbor:"14,keyasint,omitzero"` // see Options.Tentative
+	Delay     TimerKind `cbor:"12,keyasint,omitzero"`
+	Tentative bool      `cbor:"13,keyasint,omitzero"` // see Options.Tentative
 }
 
 func (SessionRejected) session() SessionID   { return 0 }
@@ -219,7 +210,6 @@ func (e CommandRejected) session() SessionID { return e.Session }
 func (e Granted) session() SessionID         { return e.Lease.Session }
 func (e Queued) session() SessionID          { return e.Lease.Session }
 func (e Contended) session() SessionID       { return e.Lease.Session }
-func (e Recalled) session() SessionID        { return e.Lease.Session }
 func (e Revoked) session() SessionID         { return e.Lease.Session }
 func (TimerStarted) session() SessionID      { return 0 }
 func (Resumed) session() SessionID           { return 0 }

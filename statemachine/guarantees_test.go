@@ -130,7 +130,7 @@ func TestMachine_MonotonicTokens(t *testing.T) {
 					if g.Token <= last[c.Key] {
 						t.Errorf("token %d for %q, after token %d", g.Token, c.Key, last[c.Key])
 					}
-					last[c.Key] = g.Token + token.Token(max(1, a.Tokens)-1)
+					last[c.Key] = g.Token
 				}
 			}
 		})

@@ -169,8 +169,6 @@ func eventText(events []Event) string {
 			}
 		case Contended:
 			fmt.Fprintf(&l, "contended %v", e.Lease)
-		case Recalled:
-			fmt.Fprintf(&l, "recalled %v", e.Lease)
 		case Revoked:
 			fmt.Fprintf(&l, "revoked %v%s%s", e.Lease, field(" by=%s", e.By), field(" reason=%s", e.Reason))
 		case TimerStarted:

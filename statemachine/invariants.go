@@ -302,8 +302,7 @@ func (c *checker) claims(r *request) error {
 func (c *checker) tickets() error {
 	slices.SortFunc(c.requests, byTicket)
 	for i, r := range c.requests {
-		if r.ticket == 0 || r.ticket > c.m.meta.Counter || r.ext().tokens()-1 > c.m.meta.Counter-r.ticket ||
-			i > 0 && r.ticket-c.requests[i-1].ticket < c.requests[i-1].ext().tokens() {
+		if r.ticket == 0 || r.ticket > c.m.meta.Counter || i > 0 && r.ticket == c.requests[i-1].ticket {
 			return violated(9, "request %v has unissued or duplicate ticket %d", r.id(), r.ticket)
 		}
 	}

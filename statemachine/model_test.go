@@ -34,7 +34,6 @@ type modelRequest struct {
 	process          Process
 	delay, contended bool
 	revoked          *Revocation
-	cache            CacheState
 	detached         Detachment
 }
 
@@ -117,9 +116,8 @@ func (m *model) sessionCommand(s *Session, c Command, reject rejectFunc) {
 		m.end(reason, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && r.token != 0 })
 	case ConfirmUse:
 		if r := m.find(func(r modelRequest) bool {
-			return r.id == leaseID(s.ID, c.Seq) && !r.delay && (r.cache == CacheRecalled || r.Tentative)
+			return r.id == leaseID(s.ID, c.Seq) && !r.delay && r.Tentative
 		}); r != nil {
-			r.cache = CacheNone
 			r.Tentative = false
 		}
 	case CloseSession:
@@ -176,7 +174,7 @@ func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
 		m.advance(c)
 	case Revoke:
 		r := m.find(func(r modelRequest) bool {
-			return m.token(&r) <= c.Token && c.Token < m.token(&r)+token.Token(max(1, r.Tokens)) && r.claims(c.Key)
+			return m.token(&r) == c.Token && r.claims(c.Key)
 		})
 		if r != nil && c.EndDelay {
 			if r.delay && r.detached.Remaining > 0 && r.revoked == nil {
@@ -216,7 +214,7 @@ func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
 
 func (m *model) detach(c Detach) {
 	r := m.find(func(r modelRequest) bool { return r.id == c.Lease && r.token == c.Token && r.token != 0 && !r.delay })
-	if r == nil || !r.claims(c.Key) || len(r.Claims) > 1 || r.MaxHold > 0 || r.Tokens > 0 || r.revoked != nil || c.Duration <= 0 {
+	if r == nil || !r.claims(c.Key) || len(r.Claims) > 1 || r.MaxHold > 0 || r.revoked != nil || c.Duration <= 0 {
 		return
 	}
 	s := m.session(r.id.Session)
@@ -444,7 +442,7 @@ func (m *model) queue(key string) (holders, waiters []*modelRequest) {
 func (m *model) holders(key string) (list []Holder) {
 	holders, _ := m.queue(key)
 	for _, r := range holders {
-		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.Trace, r.TTL, r.access(key), r.revoked != nil, r.cache, 0, r.Tentative && !r.delay}
+		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.Trace, r.TTL, r.access(key), r.revoked != nil, 0, r.Tentative && !r.delay}
 		if r.delay && r.LockDelay > 0 {
 			h.Delay = TimerLockDelay
 		} else if r.delay {
@@ -491,7 +489,6 @@ func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
 	if slices.ContainsFunc(m.requests, func(r modelRequest) bool { return r.id == id && !r.delay }) ||
 		len(c.Claims) == 0 || !sorted || !distinct || c.TTL <= 0 || c.MaxHold < 0 || c.Seq == 0 ||
 		c.Permits > c.Capacity || c.Permits == 0 && c.Capacity > 0 ||
-		c.Tokens > MaxTokens || c.Tokens > 0 && (len(c.Claims) > 1 || c.Claims[0].Mode != Exclusive || c.MaxHold+c.MinHold+c.LockDelay > 0) ||
 		slices.ContainsFunc(c.Claims, func(k Claim) bool { return k.Key == "" || k.Mode == 0 || (k.Mode == Semaphore) != (c.Permits > 0) }) {
 		reject(RejectedInvalid, nil)
 		return
@@ -500,11 +497,7 @@ func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
 	r := modelRequest{Acquire: c, id: id, ticket: m.meta.Counter + 1, since: s.WallTime, process: s.Process}
 	free, full := m.grantable(&r), false
 	for _, claim := range c.Claims {
-		held, waiters := m.queue(claim.Key)
-		if (!c.Wait || m.mismatch(c) != nil) && len(held) > 0 && len(waiters) == 0 && held[0].cache == CacheActive {
-			held[0].cache = CacheRecalled
-			m.emit(Recalled{held[0].id})
-		}
+		_, waiters := m.queue(claim.Key)
 		if all := m.holders(claim.Key); len(all) > 0 {
 			holders = append(holders, all[0])
 		}
@@ -524,13 +517,10 @@ func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
 		reject(RejectedQueueFull, holders)
 	case m.checkAcquireQuotas(s, c) != nil:
 		reject(RejectedQuota, nil)
-	case m.meta.Counter+uint64(max(1, c.Tokens)) > uint64(token.Max):
+	case m.meta.Counter >= uint64(token.Max):
 		reject(RejectedExhausted, nil)
 	default:
-		m.meta.Counter += uint64(max(1, c.Tokens))
-		if c.Tokens > 0 {
-			r.cache = CacheActive
-		}
+		m.meta.Counter++
 		if !free {
 			m.emit(m.queued(r, holders))
 		}
@@ -683,8 +673,8 @@ func (m *model) dump() string {
 		}
 		out.WriteString(field(" max-hold=%v", r.MaxHold) + field(" since=%d", r.since) + field(" request=%q", r.RequestID) + field(" metadata=%q", r.Metadata) + field(" trace=%q", r.Trace) +
 			field(" permits=%d", r.Permits) + field("/%d", r.Capacity) + field(" min-hold=%v", r.MinHold) + field(" lock-delay=%v", r.LockDelay) +
-			textIf(fmt.Sprint(" holding=", r.Holding), r.Holding != nil) + field(" tokens=%d", r.Tokens) +
-			textIf(" cached", r.cache == CacheActive) + textIf(" recalled", r.cache == CacheRecalled) + textIf(" tentative", r.Tentative) + textIf(" nested", r.Nested) + textIf(" contended", r.contended))
+			textIf(fmt.Sprint(" holding=", r.Holding), r.Holding != nil) +
+			textIf(" tentative", r.Tentative) + textIf(" nested", r.Nested) + textIf(" contended", r.contended))
 		out.WriteString(field(" detached=%v", r.detached.Remaining) + field(" extensions=%d", r.detached.Extensions))
 		if r.revoked != nil {
 			fmt.Fprintf(&out, " revoked=%q", *r.revoked)

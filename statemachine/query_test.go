@@ -68,7 +68,7 @@ func TestQueries(t *testing.T) {
 	})
 	t.Run("SessionState", func(t *testing.T) {
 		for n, want := range map[uint64]SessionState{
-			1: {Index: 7, Session: 1, LastBatch: 1, Requests: []RequestState{{5, 1, 1, true, nil, false}, {3, 2, 1, true, nil, false}}},
+			1: {Index: 7, Session: 1, LastBatch: 1, Requests: []RequestState{{5, 1, 1, true, nil}, {3, 2, 1, true, nil}}},
 			3: {Index: 7, Session: 3, LastBatch: 1, Requests: []RequestState{{Seq: 9}, {Seq: 2}, {Seq: 1}}},
 			7: {Index: 7, Session: idle},
 			9: {Index: 7},

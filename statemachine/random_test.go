@@ -39,7 +39,7 @@ func TestMachine_MatchesModel(t *testing.T) {
 		"ended max hold", "ended closed", "ended closed waiting",
 		"queued with predecessor", "rejected quota", "rejected mismatch", "contended", "revoked",
 		"ended abandoned", "ended revoked", "ended revoked waiting", "stopped minimum hold", "stopped lock-delay",
-		"several readers", "several permit holders", "upgraded", "recalled", "uncached",
+		"several readers", "several permit holders", "upgraded",
 		"extended", "stopped detached lock",
 		"quota of sessions", "quota of bytes", "quota of bytes of a member", "quota of bytes filled by another",
 	} {
@@ -90,9 +90,6 @@ func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 			}
 		}
 		seen.add(events)
-		if ref.find(func(r modelRequest) bool { return r.Tokens > 0 && r.cache == CacheNone }) != nil {
-			seen["uncached"]++
-		}
 		if s, _ := m.Session(b.Session); s.Closed {
 			seen["closed with requests left"]++
 		}
@@ -147,8 +144,6 @@ func (s eventCounts) add(events []Event) {
 			}
 		case Contended:
 			s["contended"]++
-		case Recalled:
-			s["recalled"]++
 		case Revoked:
 			s["revoked"]++
 		case TimerStarted:
@@ -247,7 +242,7 @@ func (g *generator) generate(m *Machine) Batch {
 	}
 	for _, r := range m.SessionState(s.owner).Requests {
 		mayBeTentative := r.Token != 0 && g.rng.Intn(32) == 0
-		if mayBeTentative || r.Recalled && g.rng.Intn(2) == 0 {
+		if mayBeTentative {
 			b.Commands = append(b.Commands, ConfirmUse{Seq: r.Seq})
 		}
 	}
@@ -311,9 +306,6 @@ func (g *generator) acquire(s *sender, many bool) Acquire {
 	for i := g.rng.Intn(len(letters)); i < len(letters) && len(a.Claims) < 4; i += 1 + g.rng.Intn(6) {
 		a.Claims = append(a.Claims, Claim{Key: letters[i : i+1], Mode: modes[g.rng.Intn(len(modes))]})
 	}
-	if len(modes) == 1 && a.Permits == 0 && g.rng.Intn(3) == 0 {
-		a.Claims, a.MaxHold, a.Options = a.Claims[:1], 0, Options{Tokens: uint32(1 + g.rng.Intn(8))}
-	}
 	if many {
 		a.MaxWaiters = 0
 		if g.rng.Intn(10) > 0 {
@@ -348,8 +340,6 @@ func (g *generator) acquire(s *sender, many bool) Acquire {
 		a.Permits = uint32(g.rng.Intn(2) * 6)
 	case 9:
 		a.Claims[0].Key = "a" // may mix a semaphore with locks
-	case 10, 11:
-		a.Tokens = uint32(MaxTokens + g.rng.Intn(2))
 	}
 	return a
 }
@@ -411,7 +401,7 @@ func (g *generator) controlBatch(m *Machine) Batch {
 		commands = append(commands, SetCatalog{Version: m.Catalog().Version + uint64(g.rng.Intn(2)), Data: fmt.Sprint(len(g.sent))})
 	case 3, 4:
 		r := m.find(commands[1].(ExpireMaxHold).Lease)
-		commands[1] = Revoke{r.claims()[0].name, token.Token(r.ticket) + token.Token(g.rng.Intn(int(r.ext().Tokens)+1)) - token.Token(g.rng.Intn(4)/3), Revocation{"admin", fmt.Sprint(len(g.sent))}, g.rng.Intn(3) == 0}
+		commands[1] = Revoke{r.claims()[0].name, token.Token(r.ticket) - token.Token(g.rng.Intn(4)/3), Revocation{"admin", fmt.Sprint(len(g.sent))}, g.rng.Intn(3) == 0}
 	case 5:
 		if delays := m.sortedDelays(); len(delays) > 0 {
 			r := delays[g.rng.Intn(len(delays))]

@@ -52,14 +52,13 @@ type requestExtra struct {
 type extension struct {
 	Options
 	revoked    *Revocation
-	cache      CacheState
 	detachment Detachment
 }
 
 var noExtension extension
 
 func (e *extension) isZero() bool {
-	return e.Options.isZero() && e.revoked == nil && e.cache == CacheNone && e.detachment == Detachment{}
+	return e.Options.isZero() && e.revoked == nil && e.detachment == Detachment{}
 }
 
 // ext returns r's extension for reading.
@@ -175,14 +174,14 @@ func (r *request) lease() Lease {
 	return Lease{
 		ID: r.id(), Claims: r.appendClaims(nil), Token: r.token, TTL: r.ttl(), MaxHold: t.maxHold, LastBatch: r.lastBatch,
 		Ticket: r.ticket, Since: r.since, RequestID: t.requestID, Metadata: t.metadata, Trace: t.trace,
-		Options: r.ext().Options, Contended: r.contended, Revoked: r.ext().revoked, Cache: r.ext().cache,
+		Options: r.ext().Options, Contended: r.contended, Revoked: r.ext().revoked,
 		Detachment: r.ext().detachment,
 	}
 }
 
 // state returns r as part of a SessionState.
 func (r *request) state() RequestState {
-	return RequestState{r.seq, r.token, r.lastBatch, r.contended, r.ext().revoked, r.ext().cache == CacheRecalled}
+	return RequestState{r.seq, r.token, r.lastBatch, r.contended, r.ext().revoked}
 }
 
 // waiter returns a copy of r as a Waiter, without its claims.
@@ -201,7 +200,7 @@ func (e *queueEntry) holder() Holder {
 	h := Holder{
 		Lease: r.id(), Process: r.bucket.session.Process, Key: e.name, Token: r.token, Since: r.since,
 		RequestID: t.requestID, Metadata: t.metadata, Trace: t.trace, TTL: r.ttl(), Access: e.access(),
-		Revoked: r.ext().revoked != nil, Cache: r.ext().cache, Tentative: r.ext().Tentative && r.phase == held,
+		Revoked: r.ext().revoked != nil, Tentative: r.ext().Tentative && r.phase == held,
 	}
 	switch {
 	case r.timer(TimerDetached) > 0:

@@ -35,7 +35,7 @@ import (
 //	acquire SEQ KEY,... [wait] [ttl=10s] [max-hold=D] [max-waiters=N]
 //	        [request=ID] [metadata=S] [mode=N] [no-claims] [shared=KEY,...]
 //	        [permits=N capacity=N] [min-hold=D] [lock-delay=D] [holding=SESSION.SEQ]
-//	        [tokens=N]
+//
 //	cancel|confirm-use SEQ
 //	release SEQ [abandoned]
 //	close
@@ -153,7 +153,6 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 		}
 		a.MinHold, a.LockDelay = c.Duration("min-hold", 0), c.Duration("lock-delay", 0)
 		a.Permits, a.Capacity = uint32(c.Uint("permits", 0)), uint32(c.Uint("capacity", 0))
-		a.Tokens = uint32(c.Uint("tokens", 0))
 		if id := c.Option("holding"); id != "" {
 			a.Holding = []LeaseRef{{testBootstrap.Group, s.parseID(id)}}
 		}

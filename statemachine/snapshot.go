@@ -50,7 +50,6 @@ type extraRecord struct {
 	Trace     string
 	Options
 	Revoked    *Revocation
-	Cache      CacheState
 	Detachment Detachment
 	Process    Process // only for a delay, whose session may be gone
 }
@@ -67,7 +66,7 @@ func (rec *requestRecord) set(r *request) {
 	}
 	rec.Extra = &extraRecord{
 		MaxHold: t.maxHold, RequestID: t.requestID, Metadata: t.metadata, Trace: t.trace,
-		Options: ext.Options, Revoked: ext.revoked, Cache: ext.cache, Detachment: ext.detachment,
+		Options: ext.Options, Revoked: ext.revoked, Detachment: ext.detachment,
 	}
 	if r.phase == delayed {
 		rec.Extra.Process = r.bucket.session.Process
@@ -234,10 +233,9 @@ func (l *loader) readRequest(d *decoder, rec *requestRecord) error {
 	if rec.Phase != waiting {
 		r.token = token.Token(rec.Ticket)
 	}
-	if extra.Revoked != nil || extra.Cache != CacheNone || extra.Detachment.Remaining > 0 {
+	if extra.Revoked != nil || extra.Detachment.Remaining > 0 {
 		r.mutableExt().detachment = extra.Detachment
 		r.mutableExt().revoked = extra.Revoked
-		r.mutableExt().cache = extra.Cache
 	}
 	if rec.Phase == held {
 		l.leased += len(rec.Claims)

@@ -151,7 +151,6 @@ type RequestState struct {
 	LastBatch BatchNumber `cbor:"3,keyasint,omitzero"`
 	Contended bool        `cbor:"4,keyasint,omitzero"`
 	Revoked   *Revocation `cbor:"5,keyasint,omitzero"` // nil unless the request was revoked
-	Recalled  bool        `cbor:"6,keyasint,omitzero"`
 }
 
 // Lease is a granted request. Holding and Revoked are shared with the machine and must
@@ -172,7 +171,6 @@ type Lease struct {
 	Options    // MinHold is the part that has not elapsed; see AdvanceTimer
 	Contended  bool
 	Revoked    *Revocation
-	Cache      CacheState
 	Detachment Detachment
 }
 

@@ -20,7 +20,7 @@ type RaiseOptions struct {
 // leases because their fences come from another cluster, such as the one before a recovery or rebuild.
 // If no cluster issued the token, reset the fence instead: a raise cannot be undone.
 //
-// It ends no lease. Leases, waiting requests and cached keys keep their lower tokens, so their
+// It ends no lease. Leases and waiting requests keep their lower tokens, so their
 // holders must acquire again. It has no effect on a group whose counter is as high already.
 //
 // RaiseTokens blocks until every group has committed the change, or ctx is done. After an error, some

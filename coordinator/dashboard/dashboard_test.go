@@ -232,7 +232,6 @@ func TestKeyRow_State(t *testing.T) {
 		permits            int
 	}{
 		{holders: holders{{}}, state: "held"},
-		{holders: holders{{Cached: true}}, state: "cached"},
 		{holders: holders{{Request: request(shared)}, {Request: request(shared), Revoked: true}}, state: "revoked"},
 		{holders: holders{{Request: request(permits(2))}}, delayed: minHold(permits(1)), waiter: permits(3), state: "held", permits: 3},
 		{state: "reserved", explanation: "multi-key request of node 2"},

@@ -196,7 +196,7 @@ type leaseRow struct {
 	Holder string `json:"holder"`
 	Token  string `json:"token"`
 	access
-	LeaseState string  `json:"state"`       // held, cached, detached, revoked, minimum hold or lock-delay
+	LeaseState string  `json:"state"`       // held, detached, revoked, minimum hold or lock-delay
 	Age        float64 `json:"age_seconds"` // subject to clock skew
 	Request    string  `json:"request_id"`
 	Meta       string  `json:"metadata,omitempty"`
@@ -497,8 +497,6 @@ func (d *Dashboard) lease(h coordinator.Holder, at time.Time) leaseRow {
 		row.LeaseState = h.Delay.String()
 	case h.Revoked:
 		row.LeaseState = "revoked"
-	case h.Cached:
-		row.LeaseState = "cached"
 	}
 	return row
 }

@@ -56,7 +56,7 @@ type Election struct {
 // The options apply to every term. For example, [coordinator.WithTTL] determines how soon a
 // crashed leader is replaced, and [coordinator.WithMaxHold] limits the length of a term. The
 // campaign's value overrides WithMetadata. WithShared, WithSharedKeys, WithPermits and
-// WithRequestID would allow two leaders, and WithCache would hide terms from observers, so
+// WithRequestID would allow two leaders, so
 // Campaign and Run reject them with [coordinator.ErrInvalid].
 func New(c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOption) *Election {
 	return &Election{c: c, key: key, opts: slices.Clone(opts)}

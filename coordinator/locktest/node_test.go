@@ -4,7 +4,6 @@ import (
 	"context"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -47,9 +46,9 @@ func TestNode_Close(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := locktest.New(t, 3)
 		ctx := testContext(t)
-		lease, err := c.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithCache(time.Minute))
+		lease, err := c.Node(1).Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)
-		require.NoError(t, lease.Release(ctx))
+		require.NoError(t, lease.ReleaseAsync())
 		c.Node(1).Close()
 		_, err = c.Node(2).Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)

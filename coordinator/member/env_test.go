@@ -86,10 +86,10 @@ func fieldsOf(cfg any) map[string]reflect.Value {
 // A new field fails this test until it has a variable that sets it.
 func TestConfigFromEnv_SetsEveryField(t *testing.T) {
 	useCertificates(t)
-	const all = "TTL=20s|MAX_KEYS=2|MAX_WAITERS=3|MAX_REQUESTS=4|MAX_CACHED_KEYS=5|REPLACE_AFTER=1m|SIZE=3|LISTEN=:9|ADVERTISE=x:9|ZONE=z|GROUPS=6|REPLICAS=3|" +
+	const all = "TTL=20s|MAX_KEYS=2|MAX_WAITERS=3|MAX_REQUESTS=4|REPLACE_AFTER=1m|SIZE=3|LISTEN=:9|ADVERTISE=x:9|ZONE=z|GROUPS=6|REPLICAS=3|" +
 		"MAX_TTL=2m|ELECTION_TIMEOUT=2s|MAX_CLIENT_CONNECTIONS=7|MAX_CLIENT_SESSIONS=8|MAX_CLIENT_BYTES=9Mi|MAX_CLIENT_WATCHES=10|POLICY_FILE=p.json|" +
 		"NAME=worker|INSTANCE=i|ENDPOINTS=a:1,b:1|DIR=data|SEEDS=a:1,b:1,c:1"
-	limits := coordinator.Limits{MaxKeys: 2, MaxWaiters: 3, MaxRequests: 4, MaxCachedKeys: 5}
+	limits := coordinator.Limits{MaxKeys: 2, MaxWaiters: 3, MaxRequests: 4}
 
 	log := setEnv(t, memberEnv, all)
 	member, err := ConfigFromEnv()

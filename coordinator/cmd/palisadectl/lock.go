@@ -74,8 +74,6 @@ func holderViews(holders []coordinator.Holder) []*requestView {
 			state = "detached"
 		case h.Revoked:
 			state = "revoked"
-		case h.Cached:
-			state = "cached"
 		}
 		views[i] = newRequestView(state, h.Request)
 	}

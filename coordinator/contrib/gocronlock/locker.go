@@ -58,7 +58,7 @@ var _ gocron.Locker = (*Locker)(nil)
 //
 // The options apply to every run. For example, [coordinator.WithTTL] determines how long ticks
 // are skipped after a process crashes during a run. WithMinHold is overridden. WithShared,
-// WithSharedKeys, WithPermits, WithRequestID and WithCache make Lock fail.
+// WithSharedKeys, WithPermits and WithRequestID make Lock fail.
 //
 // NewLocker returns [coordinator.ErrInvalid] if prefix is empty or interval is below 10 ms.
 func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration, opts ...coordinator.AcquireOption) (*Locker, error) {

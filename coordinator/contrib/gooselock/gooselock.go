@@ -37,8 +37,8 @@ var _ lock.Locker = (*Locker)(nil)
 // New returns a Locker for key. It does no I/O. Use one key for each database.
 //
 // The options apply to every Lock. For example, [coordinator.WithTTL] determines the longest
-// outage that a migration survives. WithShared, WithSharedKeys, WithPermits, WithRequestID and
-// WithCache make Lock fail.
+// outage that a migration survives. WithShared, WithSharedKeys, WithPermits and WithRequestID
+// make Lock fail.
 func New(c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOption) *Locker {
 	return &Locker{c: c, key: key, opts: append(slices.Clone(opts), coordinator.WithSingleHolder()), inUse: make(chan struct{}, 1)}
 }

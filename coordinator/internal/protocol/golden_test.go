@@ -21,7 +21,6 @@ func TestGolden_KeyDigests(t *testing.T) {
 		{"free", statemachine.KeySummary{}},
 		{"held", statemachine.KeySummary{Holders: []statemachine.Holder{{Token: 300}}}},
 		{"delayed", statemachine.KeySummary{Holders: []statemachine.Holder{{Token: 300, Delay: 1}}}},
-		{"cached", statemachine.KeySummary{Holders: []statemachine.Holder{{Token: 300, Cache: statemachine.CacheActive}}}},
 		{"revoked", statemachine.KeySummary{Holders: []statemachine.Holder{{Token: 300, Revoked: true}}}},
 		{"shared", statemachine.KeySummary{Holders: []statemachine.Holder{{Token: 300}, {Token: 301}}, Unlisted: 200}},
 	} {

@@ -30,12 +30,3 @@ func TestQuery_FindsOnlyCallersRequests(t *testing.T) {
 	}
 	require.Equal(t, notFound, Query{Request: &RequestQuery{Key: "key", RequestID: "unknown", Session: 1}}.Eval(m))
 }
-
-// Watch would otherwise yield the same state again when a cached key is recalled.
-func TestKey_DigestIgnoresRecall(t *testing.T) {
-	digest := func(state statemachine.CacheState) uint64 {
-		return Key{KeySummary: statemachine.KeySummary{Holders: []statemachine.Holder{{Token: 1, Cache: state}}}}.Digest()
-	}
-	require.Equal(t, digest(statemachine.CacheActive), digest(statemachine.CacheRecalled))
-	require.NotEqual(t, digest(statemachine.CacheRecalled), digest(statemachine.CacheNone))
-}

@@ -232,10 +232,7 @@ func (k Key) FirstLease() (statemachine.Holder, bool) {
 func (k Key) Digest() uint64 {
 	data := binary.AppendUvarint(nil, uint64(k.Unlisted))
 	for _, h := range k.Holders {
-		// Hash CacheRecalled as CacheActive. A recall only asks a session to give up its cached
-		// lease. The holder stays the same, so a watch must not see a change.
-		cache := min(h.Cache, statemachine.CacheActive)
-		data = strconv.AppendBool(append(binary.AppendUvarint(data, uint64(h.Token)), byte(h.Delay), byte(cache)), h.Revoked)
+		data = strconv.AppendBool(append(binary.AppendUvarint(data, uint64(h.Token)), byte(h.Delay)), h.Revoked)
 	}
 	sum := sha256.Sum256(data)
 	return binary.BigEndian.Uint64(sum[:]) | 1 // a zero KeyQuery.Unchanged means "do not wait"

@@ -34,19 +34,18 @@ func define(field, variable string) Setting {
 
 // Settings of members and clients.
 var (
-	Cluster       = define("Cluster", "CLUSTER")
-	CACert        = define("TLS.CAFile", "CACERT")
-	Cert          = define("TLS.CertFile", "CERT")
-	Key           = define("TLS.KeyFile", "KEY")
-	Insecure      = define("", "INSECURE")
-	MemberNames   = define("TLS.Mapper", "MEMBER_NAMES")
-	ClientNames   = define("TLS.Mapper", "CLIENT_NAMES")
-	AdminNames    = define("TLS.Mapper", "ADMIN_NAMES")
-	TTL           = define("TTL", "TTL")
-	MaxKeys       = define("Limits.MaxKeys", "MAX_KEYS")
-	MaxWaiters    = define("Limits.MaxWaiters", "MAX_WAITERS")
-	MaxRequests   = define("Limits.MaxRequests", "MAX_REQUESTS")
-	MaxCachedKeys = define("Limits.MaxCachedKeys", "MAX_CACHED_KEYS")
+	Cluster     = define("Cluster", "CLUSTER")
+	CACert      = define("TLS.CAFile", "CACERT")
+	Cert        = define("TLS.CertFile", "CERT")
+	Key         = define("TLS.KeyFile", "KEY")
+	Insecure    = define("", "INSECURE")
+	MemberNames = define("TLS.Mapper", "MEMBER_NAMES")
+	ClientNames = define("TLS.Mapper", "CLIENT_NAMES")
+	AdminNames  = define("TLS.Mapper", "ADMIN_NAMES")
+	TTL         = define("TTL", "TTL")
+	MaxKeys     = define("Limits.MaxKeys", "MAX_KEYS")
+	MaxWaiters  = define("Limits.MaxWaiters", "MAX_WAITERS")
+	MaxRequests = define("Limits.MaxRequests", "MAX_REQUESTS")
 )
 
 // Settings of members.

@@ -173,8 +173,7 @@ type Event struct {
 	CommandRejected *statemachine.CommandRejected `cbor:"7,keyasint,omitzero"`
 	Contended       *statemachine.Contended       `cbor:"8,keyasint,omitzero"`
 	Revoked         *statemachine.Revoked         `cbor:"9,keyasint,omitzero"`
-	Recalled        *statemachine.Recalled        `cbor:"10,keyasint,omitzero"`
-	Ended           *statemachine.Ended           `cbor:"11,keyasint,omitzero"`
+	Ended           *statemachine.Ended           `cbor:"10,keyasint,omitzero"`
 }
 
 // WrapEvents converts the events of one entry and estimates their size in bytes.
@@ -214,8 +213,6 @@ func WrapEvents(events []statemachine.Event) (wrapped []Event, size int) {
 		case statemachine.Revoked:
 			size += len(e.By) + len(e.Reason)
 			wrapped[i].Revoked = &e
-		case statemachine.Recalled:
-			wrapped[i].Recalled = &e
 		case statemachine.Ended:
 			wrapped[i].Ended = &e
 		}
@@ -247,8 +244,6 @@ func UnwrapEvents(wrapped []Event) ([]statemachine.Event, error) {
 			events[i] = *e.Contended
 		case e.Revoked != nil:
 			events[i] = *e.Revoked
-		case e.Recalled != nil:
-			events[i] = *e.Recalled
 		case e.Ended != nil:
 			events[i] = *e.Ended
 		default:

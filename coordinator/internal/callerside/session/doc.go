@@ -53,9 +53,6 @@
 //   - Its session was deleted.
 //   - It was a non-waiting request, rejected only because of leases that this
 //     session had released before the call.
-//   - It exceeded the quota, which is the memory that a client may use in the group,
-//     while the session had idle cached leases. The session releases those and
-//     resubmits the request once.
 //
 // A revoked request is never resubmitted. The session resubmits a request only once
 // it has seen the request end, and both events and state copies report a revocation no
@@ -98,17 +95,4 @@
 //
 // The end of such a lease is confirmed only after the end of its predecessor,
 // regardless of the order in which their batches are applied.
-//
-// # Caching
-//
-// A request with Request.Cache reserves a block of tokens. When its caller releases it, the
-// session keeps the lease idle and grants it to the next matching request, with the next
-// token. The session releases an idle lease when it times out or another request needs the
-// key. A lease that came by local handoff is not cached, because its release must also
-// confirm that of its predecessor.
-//
-// The group does not know whether a cached lease is idle. If it rejects a non-waiting request
-// only because of such a lease, it recalls the lease; see [statemachine.Recalled]. The session
-// then releases the lease if it is idle. Otherwise it answers with ConfirmUse, and releases the
-// lease after the current use.
 package session

@@ -42,8 +42,6 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 			s.onCommandRejected(e)
 		case statemachine.Contended:
 			s.onContended(e.Lease.Seq)
-		case statemachine.Recalled:
-			s.onRecalled(e.Lease.Seq)
 		case statemachine.Revoked:
 			s.onRevoked(e.Lease.Seq, e.Revocation)
 		case statemachine.Ended:
@@ -203,7 +201,9 @@ func (s *Session) commandDropped(c statemachine.Command) {
 	case statemachine.Release:
 		s.resendRelease(c.Seq, c)
 	case statemachine.ConfirmUse:
-		s.onRecalled(c.Seq) // send it again, for a recalled or a tentative lease
+		if r := s.bySeq[c.Seq]; r != nil && (r.phase == held || r.phase == revoked) {
+			s.batcher.Add(c)
+		}
 	case statemachine.CloseSession:
 		s.batcher.Add(c)
 	}
@@ -276,9 +276,6 @@ func (s *Session) onGranted(seq statemachine.Seq, g grant, now clock.Instant) {
 		s.releaseAndRetry(r, r.leaseEnd(cancel))
 		return
 	}
-	if n := r.args.Tokens; n > 0 {
-		r.cache = &cacheEntry{request: r, args: r.args, next: g.token + 1, end: g.token + token.Token(n)}
-	}
 	r.phase = held
 	r.args = nil
 	s.leases++
@@ -304,10 +301,9 @@ func (s *Session) onQueued(seq statemachine.Seq, holders []statemachine.Holder, 
 	}
 }
 
-// onContended handles a waiter behind one of the session's leases. It releases an idle lease. A
-// lease in use is no longer cached, and its holder is notified.
+// onContended notifies the holder of a lease that a waiter is behind it.
 func (s *Session) onContended(seq statemachine.Seq) {
-	if r := s.bySeq[seq]; s.recall(r) && r.phase == held {
+	if r := s.bySeq[seq]; r != nil && r.phase == held {
 		s.emit(Contended{r.ref})
 	}
 }
@@ -326,8 +322,6 @@ func (s *Session) onRevoked(seq statemachine.Seq, v statemachine.Revocation) {
 	}
 	r.revokeSeen = true
 	switch {
-	case r.phase == idle:
-		s.startRelease(r, release)
 	case r.phase == held:
 		s.emit(Revoked{r.ref, v})
 		s.untrack(r)
@@ -344,7 +338,6 @@ func (s *Session) onRevoked(seq statemachine.Seq, v statemachine.Revocation) {
 // onCommandRejected handles the rejection of one of the session's commands.
 func (s *Session) onCommandRejected(e statemachine.CommandRejected) {
 	conflict := e.Reason == statemachine.RejectedLocked || e.Reason == statemachine.RejectedMismatch
-	full := e.Reason == statemachine.RejectedQuota || e.Reason == statemachine.RejectedSessionFull
 	r := s.bySeq[e.Seq]
 	switch {
 	case e.Seq == 0 || r == nil:
@@ -352,9 +345,6 @@ func (s *Session) onCommandRejected(e statemachine.CommandRejected) {
 	case r.phase == releasing:
 		s.finish(r)
 	case r.phase == requested && conflict && s.releasedBefore(e.Holders, r):
-		s.submit(r)
-	case r.phase == requested && full && !r.quotaRetried && s.freeQuota(r):
-		r.quotaRetried = true
 		s.submit(r)
 	case r.phase == requested:
 		s.remove(r)

@@ -14,7 +14,6 @@ const (
 	requested phase = iota + 1
 	queued
 	held
-	idle    // released by its caller, but cached
 	revoked // lost, but not released until the holder has stopped
 	releasing
 )
@@ -31,7 +30,7 @@ const (
 // request tracks one Acquire call until the group has removed its lease. There
 // can be tens of thousands in each group, so the struct is kept small.
 type request struct {
-	ref Ref // zero if there is no caller: an orphan, an idle lease, or see CancelDelay
+	ref Ref // zero if there is no caller: an orphan, or see CancelDelay
 	seq statemachine.Seq
 	// after is the value of Session.lastSeq when the request was made, or when its
 	// release began. It orders acquires and releases for releasedBefore.
@@ -39,7 +38,6 @@ type request struct {
 	ttl   time.Duration
 	// args is retained for resubmission until the request is granted, and is nil from then on.
 	args  *Request
-	cache *cacheEntry // nil unless the lease may be cached
 	phase phase
 	endBy endKind // valid while releasing
 	// hasDelay is set if the request has a minimum hold or lock-delay, or may be detached.
@@ -48,8 +46,6 @@ type request struct {
 	retry bool
 	// revokeSeen is set once the session has handled the request's revocation.
 	revokeSeen bool
-	// quotaRetried is set if the request was resubmitted after RejectedQuota or RejectedSessionFull.
-	quotaRetried bool
 	// handoff is set if the request was granted by local handoff, so the group may
 	// still have it queued.
 	handoff bool
@@ -95,8 +91,6 @@ type Request struct {
 	Trace      string
 	MaxWaiters uint64
 	statemachine.Options
-	// Cache is how long to keep the lease after its release. The Session sets Options.Tokens.
-	Cache time.Duration
 	// Deadline is when the caller gives up, or 0 if unknown. It matters only under overload.
 	Deadline clock.Instant
 }

@@ -70,9 +70,6 @@ func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
 		s.reconcileRequest(r, index, now)
 	}
 	for _, r := range state.Requests {
-		if r.Recalled {
-			s.onRecalled(r.Seq)
-		}
 		if r.Contended {
 			s.onContended(r.Seq)
 		}

@@ -24,7 +24,7 @@ import (
 //	new [open-at-start]
 //	                              start over with a group that has no sessions
 //	acquire NAME KEY... [ttl=10s] [max-hold=D] [max-waiters=N]
-//	    [min-hold=D] [lock-delay=D] [capacity=N] [holding=SEQ] [cache=D]
+//	    [min-hold=D] [lock-delay=D] [capacity=N] [holding=SEQ]
 //	                              with a capacity, request one permit
 //	try NAME KEY...               like acquire, but without waiting
 //	try-tentative NAME KEY...     like try, with Options.Tentative
@@ -68,7 +68,7 @@ var self = statemachine.Owner{1}
 func testConfig(owner statemachine.Owner) Config {
 	return Config{
 		Owner: owner, Wall: func() int64 { return 0 }, Nonce: func() statemachine.Nonce { return 0 },
-		Attempt: time.Second, Backoff: 50 * time.Millisecond, MaxCached: 2,
+		Attempt: time.Second, Backoff: 50 * time.Millisecond,
 	}
 }
 
@@ -164,7 +164,6 @@ func parseRequest(c *scenariotest.Command) Request {
 	r := Request{
 		Claims: claims(c.Args()[1:]), Wait: c.Verb == "acquire",
 		TTL: c.Duration("ttl", 10*time.Second), MaxHold: c.Duration("max-hold", 0), MaxWaiters: c.Uint("max-waiters", 0),
-		Cache:   c.Duration("cache", 0),
 		Options: statemachine.Options{MinHold: c.Duration("min-hold", 0), LockDelay: c.Duration("lock-delay", 0)},
 	}
 	r.Tentative = c.Verb == "try-tentative"

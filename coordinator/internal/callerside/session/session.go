@@ -1,7 +1,6 @@
 package session
 
 import (
-	"container/heap"
 	"encoding/binary"
 	"fmt"
 	"math"
@@ -27,8 +26,6 @@ type Config struct {
 	Attempt time.Duration
 	// Backoff is the delay, before jitter, between AttemptFailed and the retry.
 	Backoff time.Duration
-	// MaxCached is the maximum number of idle cached leases.
-	MaxCached int
 }
 
 // Session tracks one process's requests in one group. It is not safe for
@@ -43,18 +40,16 @@ type Session struct {
 	bySeq       map[statemachine.Seq]*request
 	nextWaiters map[statemachine.Seq]*nextWaiter // handoff candidates, by predecessor
 	handoffs    map[statemachine.Seq][]*request  // handoff recipients, by predecessor
-	idle        idleLeases
 	roundTrips  []roundTrip
 	effects     []Effect
 
-	lastSeq     statemachine.Seq   // last seq assigned
-	releasedSeq statemachine.Seq   // lastSeq when freeQuota last released idle leases
-	leases      int                // number of held requests
-	lastIndex   statemachine.Index // index of the last entry or state copy processed
-	settledAt   clock.Instant      // when a local batch was last seen applied
-	closing     bool               // Close was called
-	cloned      bool               // the group has applied a batch of another process, so its events are not meant for this one
-	stopped     bool               // Closed or Fatal was emitted
+	lastSeq   statemachine.Seq   // last seq assigned
+	leases    int                // number of held requests
+	lastIndex statemachine.Index // index of the last entry or state copy processed
+	settledAt clock.Instant      // when a local batch was last seen applied
+	closing   bool               // Close was called
+	cloned    bool               // the group has applied a batch of another process, so its events are not meant for this one
+	stopped   bool               // Closed or Fatal was emitted
 }
 
 // roundTrip waits until a batch with at least the given number is applied.
@@ -109,11 +104,7 @@ func (s *Session) Acquire(ref Ref, args Request, now clock.Instant) {
 		s.emit(Finished{Ref: ref})
 		return
 	}
-	if s.grantCached(ref, &args) {
-		return
-	}
-	retained := args // a copy, so that a grant from the cache does not allocate
-	r := &request{ref: ref, after: s.lastSeq, phase: requested, ttl: args.TTL, args: &retained, hasDelay: args.HasDelay()}
+	r := &request{ref: ref, after: s.lastSeq, phase: requested, ttl: args.TTL, args: &args, hasDelay: args.HasDelay()}
 	s.byRef[ref] = r
 	s.submit(r)
 }
@@ -123,8 +114,7 @@ func (s *Session) Acquire(ref Ref, args Request, now clock.Instant) {
 func (s *Session) Cancel(ref Ref, now clock.Instant) { s.end(ref, cancel, now) }
 
 // Release releases a lease and hands the key to the next local waiter if
-// possible. Finished follows once the group has applied the release, or immediately if
-// the lease is cached.
+// possible. Finished follows once the group has applied the release.
 func (s *Session) Release(ref Ref, now clock.Instant) { s.end(ref, release, now) }
 
 // Abandon is like Release, but the lock-delay applies.
@@ -159,7 +149,7 @@ func (s *Session) Detach(ref Ref, now clock.Instant) bool {
 
 // end implements Cancel, Release and Abandon. What it sends depends on how far the request has
 // come: nothing if its Acquire is still unsent, Cancel if it has not been granted, and otherwise
-// the command that by selects, unless the lease is cached.
+// the command that by selects.
 func (s *Session) end(ref Ref, by endKind, now clock.Instant) {
 	s.expire(now)
 	r := s.byRef[ref]
@@ -170,8 +160,6 @@ func (s *Session) end(ref Ref, by endKind, now clock.Instant) {
 		s.finish(r)
 	case r.phase == requested, r.phase == queued:
 		s.startRelease(r, cancel)
-	case r.phase == held && by == release && r.cache != nil && s.cfg.MaxCached > 0:
-		s.keepCached(r, now)
 	case r.phase == held, r.phase == revoked:
 		s.startRelease(r, r.leaseEnd(by))
 		s.handOff(r.seq)
@@ -263,7 +251,6 @@ func (s *Session) Close(now clock.Instant) {
 		clear(s.nextWaiters)
 		clear(s.handoffs)
 		s.leases = 0
-		s.idle = idleLeases{}
 		s.roundTrips = nil
 		s.keepalive = keepalive.New()
 	}
@@ -423,9 +410,6 @@ func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
 		return 0, false
 	}
 	next, ok := s.keepalive.Next(now)
-	if s.idle.Len() > 0 {
-		next = min(next, s.idle.heap[0].until)
-	}
 	// Flush cannot send a renewal while the session is stalled or has too many batches in
 	// flight. The renewal then stays due. If Next returned its time, the driver would call Flush
 	// in a busy loop.
@@ -459,15 +443,12 @@ func (s *Session) expire(now clock.Instant) {
 		case r.phase == queued:
 			s.emit(Requeued{r.ref})
 			s.releaseAndRetry(r, cancel)
-		case r.phase == idle:
-			s.startRelease(r, release)
 		case o.Reason == keepalive.MaxHoldPassed:
 			s.lose(r, LostMaxHold)
 		default:
 			s.lose(r, LostRenewalTimeout)
 		}
 	}
-	s.trimCache(now)
 }
 
 // needsBatch reports whether a new batch should be sent now: a renewal is due, a pending command
@@ -616,10 +597,7 @@ func (s *Session) untrack(r *request) {
 	s.keepalive.Drop(r.seq, r.ttl)
 	if r.phase == held {
 		s.leases--
-	} else if r.phase == idle && r.cache != nil {
-		heap.Remove(&s.idle, r.cache.position)
 	}
-	r.cache = nil
 }
 
 func (s *Session) remove(r *request) {

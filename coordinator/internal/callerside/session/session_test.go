@@ -283,7 +283,7 @@ func TestSession_FreesMemory(t *testing.T) {
 
 func TestFlush_EncodingErrorIsFatal(t *testing.T) {
 	fx := newFixture(t)
-	fx.session.Acquire(1, waitFor(string(make([]byte, statemachine.MaxKeyBytes+1)), time.Minute), 0)
+	fx.session.Acquire(1, waitFor(string(make([]byte, statemachine.MaxCatalogBytes+1)), time.Minute), 0)
 	fatal := only[Fatal](fx.flush(0))
 	require.Len(t, fatal, 1)
 	require.ErrorContains(t, fatal[0].Err, "encode batch")
@@ -423,85 +423,15 @@ func requestBytes(t testing.TB, granted bool) int {
 	return int(each)
 }
 
-func TestCache_BlockDoublesWhenUsedUp(t *testing.T) {
-	s, m := newOpen()
-	var blocks []uint32
-	for ref := Ref(1); ref <= 3*statemachine.MaxTokens; ref++ {
-		s.Acquire(ref, Request{Claims: claims([]string{"k"}), TTL: time.Minute, Cache: time.Minute}, 0)
-		s.Flush(0)
-		effects := s.Effects()
-		if send, ok := effects[0].(Send); ok {
-			batch := decode(t, self, send.Data)
-			blocks = append(blocks, batch.Commands[len(batch.Commands)-1].(statemachine.Acquire).Tokens)
-			e := apply(m, batch)
-			s.Applied(e.index, e.events, 0)
-			effects = s.Effects()
-		}
-		require.EqualValues(t, ref, effects[0].(Granted).Token)
-		s.Release(ref, 0)
-		require.Equal(t, []Effect{Finished{Ref: ref}}, s.Effects())
-	}
-	require.Equal(t, []uint32{16, 32, 64, 128, 256, 512, 1024, 2048, 4096, 4096, 4096}, blocks)
-}
-
-func TestCache_IdleLeasesYieldToQuota(t *testing.T) {
-	s, m := New(testConfig(self)), statemachine.New(statemachine.Bootstrap{Group: 1})
-	// Half of MaxBytes has room for two requests.
-	apply(m, control(statemachine.OpenSession{Owner: self, Process: statemachine.Process{Client: "c"}, MaxSessions: 1, MaxBytes: 1600}))
-	s.Installed(m.SessionState(self), 0)
-	acquire := func(refs ...Ref) (granted, rejected []Ref) {
-		for _, ref := range refs {
-			s.Acquire(ref, Request{Claims: claims([]string{fmt.Sprint(ref)}), TTL: time.Minute, Cache: time.Minute}, 0)
-		}
-		for s.HasBatch(0) {
-			s.Flush(0)
-			for _, e := range s.Effects() {
-				if send, ok := e.(Send); ok {
-					e := apply(m, decode(t, self, send.Data))
-					s.Applied(e.index, e.events, 0)
-				}
-			}
-			for _, e := range s.Effects() {
-				switch e := e.(type) {
-				case Granted:
-					granted = append(granted, e.Ref)
-				case Rejected:
-					rejected = append(rejected, e.Ref)
-				}
-			}
-		}
-		return granted, rejected
-	}
-	acquire(1, 2)
-	s.Release(1, 0)
-	s.Release(2, 0)
-	granted, rejected := acquire(3, 4, 5)
-	require.Equal(t, []Ref{3, 4}, granted)
-	require.Equal(t, []Ref{5}, rejected)
-}
-
 func TestSession_RequestLimit(t *testing.T) {
 	const limit = statemachine.MaxSessionRequests
 	fx := newFixture(t)
-	fx.session.cfg.MaxCached = 1
-	acquire := func(first, last Ref, cache time.Duration) {
-		fx.effects = nil
-		for ref := first; ref <= last; ref++ {
-			r := waitFor(fmt.Sprint("key-", ref), time.Minute)
-			r.Cache = cache
-			fx.session.Acquire(ref, r, 0)
-		}
-		fx.settle(0)
-		require.Empty(t, only[Lost](fx.effects))
+	for ref := Ref(1); ref <= limit+1; ref++ {
+		fx.session.Acquire(ref, waitFor(fmt.Sprint("key-", ref), time.Minute), 0)
 	}
-	acquire(1, 1, time.Hour)
-	fx.session.Release(1, 0)
-	acquire(2, limit, 0)
-	require.Equal(t, limit, fx.machine.Stats().Leases, "the idle lease counts")
-
-	acquire(limit+1, limit+2, 0)
-	require.Len(t, only[Granted](fx.effects), 1, "the idle lease makes room for one")
-	require.Equal(t, []Rejected{{Ref: limit + 2, Reason: statemachine.RejectedSessionFull}}, only[Rejected](fx.effects))
+	fx.settle(0)
+	require.Empty(t, only[Lost](fx.effects))
+	require.Equal(t, []Rejected{{Ref: limit + 1, Reason: statemachine.RejectedSessionFull}}, only[Rejected](fx.effects))
 	require.Equal(t, limit, fx.session.Leases())
 	require.Equal(t, limit, fx.machine.Stats().Leases)
 }

@@ -155,7 +155,6 @@ func (c *coverage) addHistory(records []history.Record, counters *workload.Count
 	c.add("operations checked", uint64(len(records)))
 	c.add("watch states checked", counters.Watched.Load())
 	c.add("nested acquires granted", counters.Nested.Load())
-	c.add("grants from memory", counters.Cached.Load())
 	c.add("invalid requests refused", counters.Invalid.Load())
 	var stale uint64
 	for _, r := range records {

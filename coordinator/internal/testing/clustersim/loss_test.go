@@ -125,7 +125,7 @@ func (r *run) rebuildCluster() {
 		r.replaceDisk(n)
 	}
 	if !r.Ephemeral { // the new cluster does not wait for the old leases
-		time.Sleep(2 * r.maxTTL()) // a client can grant its cached keys until their leases end
+		time.Sleep(2 * r.maxTTL()) // a client can hand a key to its next waiter until their leases end
 		r.recordLoss()
 	}
 	r.heal()

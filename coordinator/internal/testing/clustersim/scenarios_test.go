@@ -252,13 +252,9 @@ func (s *scenario) shutDown(lease *coordinator.Lease) {
 }
 
 // tryIdleKey checks that TryAcquire does not find a key locked after its only holder has
-// released it, even if that process has cached it.
+// released it.
 func (s *scenario) tryIdleKey() {
-	var opts []coordinator.AcquireOption
-	if s.rng.IntN(4) > 0 {
-		opts = append(opts, coordinator.WithCache(1+workload.UpTo(s.rng, s.r.TTL)))
-	}
-	lease, err := s.subject.Coordinator.Acquire(s.r.ctx, s.key, opts...)
+	lease, err := s.subject.Coordinator.Acquire(s.r.ctx, s.key)
 	if err != nil || lease.Release(s.r.ctx) != nil {
 		return
 	}

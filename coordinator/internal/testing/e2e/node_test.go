@@ -393,7 +393,6 @@ const (
 	watchStates        = "watch states checked"
 	nestedGranted      = "nested acquires granted"
 	freshKeysLocked    = "fresh keys locked"
-	cachedGrants       = "grants from memory"
 	earlyCampaigns     = "fast failover campaigns"
 	deadlocksDetected  = "deadlocks detected"
 )
@@ -415,7 +414,6 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 			watchStates:                      n.counters.Watched.Load(),
 			nestedGranted:                    n.counters.Nested.Load(),
 			freshKeysLocked:                  n.fresh.Load(),
-			cachedGrants:                     n.counters.Cached.Load(),
 			deadlocksDetected:                counters.Deadlocks,
 		},
 	}

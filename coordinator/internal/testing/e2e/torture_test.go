@@ -68,7 +68,6 @@ func TestTorture(t *testing.T) {
 	n.count(c.finish())
 	require.NotZero(t, n.operations["client acquire: done"])
 	require.NotZero(t, n.counters()[watchStates])
-	require.NotZero(t, n.counters()[cachedGrants])
 	// A short run may miss a rare event by chance.
 	if *tortureTime > 0 && time.Since(n.started) > 5*time.Minute {
 		for name, count := range n.features {

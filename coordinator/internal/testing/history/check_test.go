@@ -161,17 +161,6 @@ func TestCheck_LockFeatures(t *testing.T) {
 		revoke := history.Record{Kind: history.Revoke, Outcome: history.OK, Keys: []string{"l"}, Tokens: []token.Token{1}, Call: 2, Return: 3, EndDelay: true}
 		return with(join(held(1, 13, 1, exclusive, exclusive), held(20, 21, 2, exclusive), records{revoke}), func(h records) { h[0].MinHold = 100 })
 	}
-	// A cached lease is released at 2. A reader waits for it from 5 to 20, so another reader's Try
-	// returns ErrLocked at 10. A writer follows at 40.
-	behindCached := func() records {
-		cached := held(1, 2, 1, exclusive)
-		cached[0].Cached = true
-		waiter := held(20, 30, 3, shared)
-		waiter[0].Call = 5
-		try := locked(10, 11, "k")
-		try.Access = []coordinator.Access{shared}
-		return join(cached, waiter, records{try}, held(40, 41, 4, exclusive))
-	}
 	fenced := func() records {
 		h := records{wrote(1, 2, history.OK, 5, "x"), read(3, 4, "x"), read(5, 6, "x"), read(7, 8, "x")}
 		h[1].Token, h[2].Token, h[3].Token, h[3].Outcome = 7, 6, 4, history.Stale
@@ -219,28 +208,13 @@ func TestCheck_LockFeatures(t *testing.T) {
 		"reader locked out by a reader": {
 			append(readers(), locked(4, 5, "k")), func(h records) { h[6].Access = h[0].Access }, "ErrLocked",
 		},
-		"cached lease without a waiting reader": {behindCached(), func(h records) { h[2].Call = h[2].Return }, "ErrLocked"},
-		"waiting reader without a cached lease": {behindCached(), func(h records) { h[0].Cached = false }, "ErrLocked"},
-		"waiting reader that only tries":        {behindCached(), func(h records) { h[2].Kind = history.Try }, "ErrLocked"},
-		"reader granted before the try":         {behindCached(), func(h records) { h[4].Call, h[4].Return = 21, 22 }, "ErrLocked"},
-		"key cached only after the try":         {behindCached(), func(h records) { h[0].Cached, h[5].Cached = false, true }, "ErrLocked"},
-		"cached lease replaced before the try": {
-			append(behindCached(), held(12, 13, 2, shared)...), func(h records) { h[7].Call, h[7].Return = 3, 4 }, "ErrLocked",
-		},
 		"delay ended without the option": {delayEnded(), func(h records) { h[5].EndDelay = false }, "held by 1,"},
 		"delay ended before Revoke":      {delayEnded(), func(h records) { h[5].Call, h[5].Return = 30, 31 }, "held by 1,"},
 		"lease ended with its delay":     {delayEnded(), func(h records) { h[3].Call, h[3].Return = 10, 11 }, "held by 1,"},
 		"renewed after Revoke":           {revoked(), func(h records) { h[0].TTL-- }, "after Revoke"},
 		"wrong lease revoked":            {revoked(), func(h records) { h[3].Tokens[0]++ }, "without a Revoke"},
 		"revoked by a failed call":       {revoked(), func(h records) { h[3].Outcome = history.Failed }, "without a Revoke"},
-		"cached lease revoked by another token": {
-			with(revoked(), func(h records) { h[0].Cached, h[3].Keys[0], h[3].Tokens[0] = true, "k", 2 }), func(h records) { h[3].Keys[0] = "m" }, "without a Revoke",
-		},
-		"cached lease revoked by the token of the next lease": {
-			with(join(revoked(), held(20, 21, 9, exclusive)), func(h records) { h[0].Cached, h[3].Keys[0], h[3].Tokens[0] = true, "k", 8 }),
-			func(h records) { h[3].Tokens[0]++ }, "without a Revoke",
-		},
-		"revoked before Revoke": {revoked(), func(h records) { h[3].Call, h[3].Return = 14, 15 }, "without a Revoke"},
+		"revoked before Revoke":          {revoked(), func(h records) { h[3].Call, h[3].Return = 14, 15 }, "without a Revoke"},
 		"locked with free permits": {
 			with(append(semaphore(), locked(4, 5, "k")), func(h records) { h[8].Access = h[0].Access }),
 			func(h records) { h[8].Call, h[8].Return = 6, 7 }, "ErrLocked",
@@ -282,8 +256,6 @@ func TestCheck_EveryCauseOfErrLockedEnds(t *testing.T) {
 		answer := granted(30, 31, "p", 25, key)
 		return records{timedOut, answer, ended(32, 33, "p", 25, key)}
 	}
-	fromMemory := held(25, 26, 21, exclusive)
-	fromMemory[0].Process, fromMemory[0].Cached = "p", true
 
 	// Another process holds the key briefly at these times.
 	var others records
@@ -301,7 +273,6 @@ func TestCheck_EveryCauseOfErrLockedEnds(t *testing.T) {
 		"partial try":                   {records{failed(history.Locked, 25, "k", "l"), granted(0, 0, "c", 1, "l")}, 59, 62},
 		"later grant to the process":    {answered("k"), 29, 34},
 		"later answer from the group":   {answered("{k}2"), 39, 42},
-		"later grant from memory":       {append(answered("k"), fromMemory...), 29, 34},
 		"crashed process":               {records{failed(history.Unknown, 25, "k")}, 59, 62},
 		"late request of a dead caller": {records{failed(history.Unknown, 25, "k")}, 90, hour + 2},
 	} {

@@ -29,11 +29,10 @@
 //   - A detached lock lasts for the duration of each successful Detach and ExtendDetached, unless it
 //     is released or ended like a minimum hold. Its handle has no success once the key has another holder.
 //   - A revoked lease is valid for at most one more TTL, and the rules above still
-//     apply to it. Only a revoked lease reports ErrRevoked. For a lease that uses
-//     WithCache, the Revoke may name any grant from the same cached lease.
+//     apply to it. Only a revoked lease reports ErrRevoked.
 //   - TryAcquire returns ErrLocked only if another request may have been holding
 //     or waiting for one of its keys. Single-key requests that can hold the key together
-//     do not block each other, unless one may be waiting for a cached lease.
+//     do not block each other.
 //   - A resource rejects a write or a fenced read as stale exactly when it has accepted
 //     a write with a higher token. A read returns the last accepted write.
 //

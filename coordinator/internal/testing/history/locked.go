@@ -52,12 +52,6 @@ func (x leaseIndex) grantsAfter(key string, t token.Token) []claim {
 	return grants[sort.Search(len(grants), func(i int) bool { return grants[i].token > t }):]
 }
 
-// fromMemory reports whether c may have been granted from a cached lease, without a log entry.
-// Such grants have consecutive tokens.
-func (x leaseIndex) fromMemory(c claim) bool {
-	return c.Cached && c.Outcome == OK && x.ends[grant{c.key, c.token - 1}] != nil
-}
-
 // replacedAt returns a time by which the granted claim c and its delays had ended, because a
 // conflicting request had been granted (G1), or Never.
 func (x leaseIndex) replacedAt(c claim) Instant {
@@ -133,8 +127,6 @@ func (a answers) removedBy(c claim, arrival Instant) Instant {
 type span struct {
 	claim
 	until Instant
-	// cachedUntil is the time until which a released lease may have stayed in its process's cache.
-	cachedUntil Instant
 	// lateUntil is the time until which it may have blocked the key if it arrived late; see mayBeLate.
 	lateUntil Instant
 }
@@ -160,7 +152,7 @@ func (x leaseIndex) spans() (map[string][]span, answers) {
 		rejected := r.Outcome == Locked && len(r.Keys) == 1
 		for i := range r.Keys {
 			c := r.claim(i)
-			granted := r.Outcome == OK && !x.fromMemory(c)
+			granted := r.Outcome == OK
 			if granted {
 				a.grants[c.key] = append(a.grants[c.key], c)
 			}
@@ -179,9 +171,6 @@ func (x leaseIndex) spans() (map[string][]span, answers) {
 		switch arrival := a.arrivedBy(c); {
 		case c.Outcome == OK:
 			s.until = x.heldUntil(c)
-			if c.Cached {
-				s.cachedUntil = x.replacedAt(c)
-			}
 		case arrival != Never:
 			s.until = a.removedBy(c, arrival)
 		default:
@@ -222,7 +211,7 @@ func (x leaseIndex) checkLocked() (errs []error) {
 		if try.Outcome != Locked {
 			continue
 		}
-		past := func(s span) bool { return max(s.until, s.cachedUntil, s.lateUntil) < try.Call }
+		past := func(s span) bool { return max(s.until, s.lateUntil) < try.Call }
 		blocked := false
 		for i, key := range try.Keys {
 			for len(future[key]) > 0 && future[key][0].Call <= try.Return {
@@ -241,21 +230,12 @@ func (x leaseIndex) checkLocked() (errs []error) {
 
 // mayBlock reports whether the spans of a key explain why try found it locked. They do unless all
 // that overlap the try could have held the key together with it.
-//
-// A reader cannot pass a reader that waits. Usually the history has a writer that blocks them both,
-// and that explains the error. It may not if the writer's lease is cached, and so outlives its recorded End:
-//
-//  1. Process A releases a cached lease and crashes.
-//  2. Reader B queues until the cached lease expires.
-//  3. Reader C tries the key. It cannot pass B, so it gets ErrLocked.
 func (a answers) mayBlock(spans []span, try claim) bool {
 	var others keyState
-	var cached, waiter bool
 	for _, s := range spans {
 		if s.Record == try.Record || s.Call > try.Return {
 			continue
 		}
-		cached = cached || s.cachedUntil >= try.Call
 		if s.until < try.Call && (s.lateUntil < try.Call || !a.mayBeLate(s.claim, try)) {
 			continue
 		}
@@ -263,8 +243,7 @@ func (a answers) mayBlock(spans []span, try claim) bool {
 		if s.conflicts(try) || len(s.Keys) > 1 {
 			return true
 		}
-		waiter = waiter || s.Kind == Acquire && (s.Outcome != OK || s.Return >= try.Call)
 		others.holders = append(others.holders, holder{Access: s.mode})
 	}
-	return cached && waiter || !others.allows(try.mode)
+	return !others.allows(try.mode)
 }

@@ -276,24 +276,5 @@ func (x leaseIndex) checkRevoked() (errs []error) {
 
 // mayBeRevoked reports whether an administrator may have revoked the granted request r by the given time.
 func (x leaseIndex) mayBeRevoked(r Record, by Instant) bool {
-	calls := x.revokesOf(r)
-	if r.Cached {
-		for named, revokes := range x.revokes {
-			if named.key == r.Keys[0] && x.mayShareLease(named.key, named.token, r.Tokens[0]) {
-				calls = append(calls, revokes...)
-			}
-		}
-	}
-	return slices.ContainsFunc(calls, func(call Record) bool { return call.Call <= by })
-}
-
-// mayShareLease reports whether two tokens of a key may be in the block of one cached lease, so that
-// a Revoke of either ends both. They are not if a new lease began between them.
-func (x leaseIndex) mayShareLease(key string, a, b token.Token) bool {
-	for _, next := range x.grantsAfter(key, min(a, b)) {
-		if !x.fromMemory(next) {
-			return next.token > max(a, b)
-		}
-	}
-	return true
+	return slices.ContainsFunc(x.revokesOf(r), func(call Record) bool { return call.Call <= by })
 }

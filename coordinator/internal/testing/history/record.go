@@ -63,8 +63,6 @@ type Record struct {
 	TTL       time.Duration `json:"ttl,omitempty"`
 	MinHold   time.Duration `json:"minHold,omitempty"`
 	LockDelay time.Duration `json:"lockDelay,omitempty"`
-	// Cached is set for an Acquire or Try that uses WithCache.
-	Cached bool `json:"cached,omitempty"`
 
 	// Duration is the argument of a Detach.
 	Duration time.Duration `json:"duration,omitempty"`

@@ -248,7 +248,7 @@ type call struct {
 
 // optionReader reads options, which are opaque. The bridge.Admin of a Coordinator implements it.
 type optionReader interface {
-	ResolveOptions(keys []string, opts []coordinator.AcquireOption) (access []coordinator.Access, ttl, minHold, lockDelay time.Duration, cached, try bool)
+	ResolveOptions(keys []string, opts []coordinator.AcquireOption) (access []coordinator.Access, ttl, minHold, lockDelay time.Duration, try bool)
 	EndsDelay([]coordinator.RevokeOption) bool
 }
 
@@ -258,7 +258,7 @@ func (c *Client) options() optionReader { return bridge.AdminOf(c.coordinator).(
 func (c *Client) request(kind Kind, keys []string, opts []coordinator.AcquireOption) Record {
 	r := Record{Kind: kind, Keys: keys, Process: c.process}
 	var try bool
-	r.Access, r.TTL, r.MinHold, r.LockDelay, r.Cached, try = c.options().ResolveOptions(keys, opts)
+	r.Access, r.TTL, r.MinHold, r.LockDelay, try = c.options().ResolveOptions(keys, opts)
 	if try {
 		r.Kind = Try
 	}

@@ -92,8 +92,6 @@ func TestPolicy_ChangesOnline(t *testing.T) {
 		client := c.AddClientAs("app")
 		app := client.Coordinator()
 		held := client.Acquire(t, "old/held")
-		cache := coordinator.WithCache(time.Hour)
-		harness.Release(t, client.Acquire(t, "old/cached", cache))
 		blocker := c.Node(1).Acquire(t, "old/busy")
 		waiter := client.StartAcquire(t, "old/busy")
 		client.WaitQueueLen(t, "old/busy", 1)
@@ -112,7 +110,7 @@ func TestPolicy_ChangesOnline(t *testing.T) {
 
 		policies.Set(t, `"*": {"lock": ["new/"]}`)
 		requireDenied(t, harness.Receive(t, oldWatch), "reading")
-		requireDenied(t, errorOf(app.Acquire(ctx, "old/cached", cache)), "locking")
+		requireDenied(t, errorOf(app.Acquire(ctx, "old/free")), "locking")
 		client.Acquire(t, "new/free")
 		require.NoError(t, harness.Receive(t, newWatch))
 

@@ -39,12 +39,11 @@ func (w *Worker) randomFeatures(set []string) (keys []string, opts []coordinator
 	return keys, opts
 }
 
-// lockCached locks a key repeatedly, sometimes often enough to use up a block of tokens.
-func (w *Worker) lockCached(ctx context.Context, key string) error {
+// lockRepeatedly locks a key several times without a pause, so that requests follow their own releases.
+func (w *Worker) lockRepeatedly(ctx context.Context, key string) error {
 	ctx, cancel := context.WithTimeout(ctx, w.TTL)
 	defer cancel()
-	var last token.Token
-	for range Pick(w.Rand, 2, 4, 20) {
+	for range Pick(w.Rand, 2, 4) {
 		r, acquire := request{try: w.chance(20), revocable: true}, w.Client.Acquire
 		if r.try {
 			acquire = w.Client.TryAcquire
@@ -52,17 +51,10 @@ func (w *Worker) lockCached(ctx context.Context, key string) error {
 			// would show them as concurrent, which explains any ErrLocked.
 			time.Sleep(time.Nanosecond)
 		}
-		lease, err := acquire(ctx, key, coordinator.WithCache(1+w.upTo(time.Second)), coordinator.WithMetadata(revocable))
+		lease, err := acquire(ctx, key, coordinator.WithMetadata(revocable))
 		if err != nil {
 			return w.checkError(ctx, r, err)
 		}
-		// A cached lease reserves a block of tokens, and grants from memory take them in order.
-		// A new lease starts after the block, so a consecutive token comes from memory unless
-		// the block was just used up. The count is therefore an estimate.
-		if lease.Token(key) == last+1 {
-			w.Counters.Cached.Add(1)
-		}
-		last = lease.Token(key)
 		w.Access(lease, key)
 		w.Release(lease)
 	}

@@ -25,7 +25,6 @@ func (w *Worker) lockInvalid(ctx context.Context, key string) {
 		invalid{"short max hold", coordinator.WithMaxHold(w.MinTTL - 1)},
 		invalid{"long lock-delay", coordinator.WithLockDelay(maxTTL - w.TTL + 1)},
 		invalid{"long minimum hold", coordinator.WithMinHold(statemachine.MaxMinHold + 1)},
-		invalid{"long cache time", coordinator.WithCache(protocol.MaxTTL + 1)},
 		invalid{"too many permits", coordinator.WithPermits(2, 1)},
 		invalid{"shared key outside the request", coordinator.WithSharedKeys(key + "other")},
 		invalid{"long metadata", coordinator.WithMetadata(strings.Repeat("m", statemachine.MaxMetadataBytes+1))},

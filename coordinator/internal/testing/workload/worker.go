@@ -49,7 +49,7 @@ type request struct{ try, hasMaxHold, hasWaitTimeout, revocable, nested bool }
 func (w *Worker) Step(ctx context.Context) error {
 	w.sleep(ctx, w.upTo(w.Pace))
 	keys := Pick(w.Rand, w.Keys.sets...)
-	cachedKey := keys[0] + "cached"
+	repeatedKey := keys[0] + "repeated"
 	detachedKey := keys[0] + "detached"
 	switch {
 	case !w.AllFeatures:
@@ -62,13 +62,13 @@ func (w *Worker) Step(ctx context.Context) error {
 	case w.chance(5):
 		return w.do(ctx, keys[0]+"do")
 	case w.chance(10):
-		return w.lockCached(ctx, Pick(w.Rand, keys[0], cachedKey))
+		return w.lockRepeatedly(ctx, Pick(w.Rand, keys[0], repeatedKey))
 	case w.chance(8):
 		return w.lockDetached(ctx, Pick(w.Rand, keys[0], detachedKey, detachedKey))
 	case w.chance(4):
 		return w.findDetached(ctx, detachedKey)
 	case w.Admin && w.chance(10):
-		return w.revoke(ctx, Pick(w.Rand, slices.Concat(keys, w.Keys.semaphores, []string{cachedKey})...))
+		return w.revoke(ctx, Pick(w.Rand, slices.Concat(keys, w.Keys.semaphores, []string{repeatedKey})...))
 	}
 	keys, opts := w.randomFeatures(keys)
 	return w.lock(ctx, keys, opts...)

@@ -73,7 +73,6 @@ func (p *Process) isExpectedRejection(err error) bool {
 type Counters struct {
 	Watched atomic.Uint64 // states yielded by Watch
 	Nested  atomic.Uint64 // nested acquires that succeeded
-	Cached  atomic.Uint64 // grants from memory
 	Invalid atomic.Uint64 // invalid requests that were refused
 }
 
