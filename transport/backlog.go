@@ -36,34 +36,45 @@ type backlog struct {
 
 	mu      sync.Mutex
 	pending []*pendingConn
-	counts  map[string]*int // entries in pending, by source
+	sources map[string]*source // of the entries in pending, by address
+}
+
+// source is the state of the pending handshakes from one address.
+type source struct {
+	address string // see sourceOf
+	pending int    // guarded by backlog.mu
+
+	// firstSteps limits the steps of handshakes that the listener has not answered yet, and laterSteps
+	// those of the others. Suppose that they shared a semaphore, and that many clients behind a proxy
+	// dial at once. Each would wait behind all the others once more after its answer, now with less
+	// time left. Under a lasting overload, no handshake would finish.
+	firstSteps, laterSteps semaphore
 }
 
 // pendingConn is a connection that has not completed its handshake.
 type pendingConn struct {
 	conn   net.Conn
 	cancel context.CancelFunc // ends the handshake's waits other than those for I/O
-	source string
-	count  *int // backlog.counts[source], to avoid map lookups in dropLocked
+	source *source
 	closed bool // closed by the backlog; guarded by backlog.mu
 }
 
 // add inserts conn and returns its entry and the entry dropped for it, if any.
 func (b *backlog) add(conn net.Conn, cancel context.CancelFunc) (added, dropped *pendingConn) {
-	v := &pendingConn{conn: conn, cancel: cancel, source: sourceOf(conn.RemoteAddr())}
+	address := sourceOf(conn.RemoteAddr())
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.pending) >= b.limit {
 		dropped = b.dropLocked()
 	}
-	if b.counts == nil {
-		b.counts = make(map[string]*int)
+	if b.sources == nil {
+		b.sources = make(map[string]*source)
 	}
-	if b.counts[v.source] == nil {
-		b.counts[v.source] = new(int)
+	if b.sources[address] == nil {
+		b.sources[address] = &source{address: address, firstSteps: newStepSemaphore(), laterSteps: newStepSemaphore()}
 	}
-	v.count = b.counts[v.source]
-	*v.count++
+	v := &pendingConn{conn: conn, cancel: cancel, source: b.sources[address]}
+	v.source.pending++
 	b.pending = append(b.pending, v)
 	return v, dropped
 }
@@ -72,7 +83,7 @@ func (b *backlog) add(conn net.Conn, cancel context.CancelFunc) (added, dropped 
 func (b *backlog) dropLocked() *pendingConn {
 	at := 0
 	for i, v := range b.pending {
-		if *v.count > *b.pending[at].count {
+		if v.source.pending > b.pending[at].source.pending {
 			at = i
 		}
 	}
@@ -90,9 +101,9 @@ func (v *pendingConn) closeLocked() {
 
 func (b *backlog) deleteLocked(at int) {
 	v := b.pending[at]
-	*v.count--
-	if *v.count == 0 {
-		delete(b.counts, v.source)
+	v.source.pending--
+	if v.source.pending == 0 {
+		delete(b.sources, v.source.address)
 	}
 	b.pending = slices.Delete(b.pending, at, at+1)
 }

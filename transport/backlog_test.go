@@ -69,7 +69,7 @@ func TestBacklog(t *testing.T) {
 		b := &backlog{limit: limit}
 		conns := add(b, "10.0.0.1", limit-1)
 		require.True(t, b.remove(add(b, "10.0.0.2", 1)[0]))
-		require.Len(t, b.counts, 1)
+		require.Len(t, b.sources, 1)
 		add(b, "10.0.0.1", 1)
 		require.Zero(t, countClosed(conns))
 		b.close()

@@ -163,15 +163,6 @@ func (c *credentials) sameChain(other *credentials) bool {
 	return slices.EqualFunc(c.pair.Certificate, other.pair.Certificate, bytes.Equal)
 }
 
-// verify returns the chains from presented[0] to the roots.
-func (c *credentials) verify(presented []*x509.Certificate, usage x509.ExtKeyUsage) ([][]*x509.Certificate, error) {
-	intermediates, err := trustedIntermediates(presented, c.rootList, (*x509.Certificate).CheckSignatureFrom)
-	if err != nil {
-		return nil, err
-	}
-	return presented[0].Verify(x509.VerifyOptions{Roots: c.roots, Intermediates: newPool(intermediates), KeyUsages: []x509.ExtKeyUsage{usage}})
-}
-
 func notYetValid(cert *x509.Certificate) bool { return time.Now().Before(cert.NotBefore) }
 
 // trusts reports whether chain is valid now under the roots of c.

@@ -53,15 +53,15 @@
 //
 // On both sides, a handshake is limited to 5 seconds, 32 KiB of TLS messages and 10 certificates.
 // The ClientHello may have 4 KiB, and certificates that lead to no trusted CA 24 KiB when parsed. The
-// key exchange is X25519MLKEM768, X25519 or P-256. No key of the peer is used before a trusted CA's
-// signature on it has been verified.
+// key exchange is X25519MLKEM768, X25519 or P-256.
 //
-// A listener computes at most GOMAXPROCS/2 (at least one) TLS handshakes at once. Those that do not
-// succeed get a quarter of one processor in total, and source addresses take turns. A dial that waits
-// for half of its remaining time fails with [ErrUnreachable], and should be retried with backoff.
+// A listener computes at most GOMAXPROCS/2 (at least one) TLS handshakes at once, and source addresses
+// take turns. A dial that waits for half of its remaining time fails with [ErrUnreachable], and should
+// be retried with backoff. Package crypto/x509 checks up to 100 signatures for one chain, with keys
+// that the peer chooses, so one turn of an attacker can last 60 ms or more.
 //
 // A private key that is not of a type of the standard library may be remote. The wait for it does not
-// count as computing, but handshakes that do not succeed get at most 125 of its signatures per second.
+// count as computing. At most 256 signatures are pending at once, but their rate is not limited.
 //
 // # Wire format
 //

@@ -34,8 +34,7 @@ type (
 )
 
 var (
-	AppendFrame          = appendFrame
-	TrustedIntermediates = trustedIntermediates
+	AppendFrame = appendFrame
 )
 
 // ReadFrame reads one frame, and nothing beyond it.

@@ -78,18 +78,19 @@ func retriedClientHellos(t *testing.T) []byte {
 	return nil
 }
 
-// Whatever a flood sends, it gets a quarter of the time. Others connect at once.
+// Whatever a flood sends, it gets half of the processors. Other sources connect at once.
 func TestFlood_HasBoundedShare(t *testing.T) {
 	plain := tlstest.ClientHello(t, rawTLS(tls.Certificate{}))
 	for _, c := range []struct {
 		name       string
 		processors int
+		slots      int
 		data       []byte
 	}{
-		{"one processor", 1, plain},
-		{"two processors", 2, plain},
-		{"eight processors", 8, plain},
-		{"HelloRetryRequest", 2, retriedClientHellos(t)},
+		{"one processor", 1, 1, plain},
+		{"two processors", 2, 1, plain},
+		{"eight processors", 8, 4, plain},
+		{"HelloRetryRequest", 2, 1, retriedClientHellos(t)},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(c.processors))
@@ -99,16 +100,16 @@ func TestFlood_HasBoundedShare(t *testing.T) {
 				established := dialer.mustDial(t, listenerAddress)
 				start := time.Now()
 				for range 30 {
-					n.replay(attackerAddress, 20, c.data)
+					n.replay(attackerAddress, 25*c.slots, c.data) // more than the listener can answer
 					time.Sleep(100 * time.Millisecond)
 					requireEchoes(t, established)
 				}
 				share := float64(key.busy()) / float64(time.Since(start))
-				require.InDelta(t, 0.28, share, 0.04, "a quarter, and the initial burst")
+				require.InDelta(t, c.slots, share, 0.05)
 
 				start = time.Now()
 				requireEchoes(t, dialer.mustDial(t, listenerAddress))
-				require.Less(t, time.Since(start), 50*signingTime)
+				require.Less(t, time.Since(start), 10*signingTime)
 
 				time.Sleep(transport.HandshakeTimeout)
 				require.Equal(t, 1, listener.logged(throttledWarning))
@@ -120,6 +121,7 @@ func TestFlood_HasBoundedShare(t *testing.T) {
 
 // The second step of a handshake, which verifies the certificate, waits for its turn too.
 func TestFlood_LaterStepsAreThrottled(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
 		n.slowListener()
 		n.Delay(listenerAddress, dialerAddress, time.Second, time.Second)
@@ -138,33 +140,30 @@ func TestFlood_LaterStepsAreThrottled(t *testing.T) {
 	})
 }
 
-// Behind a proxy, the flood has the members' address.
-func TestFlood_FromSameSource(t *testing.T) {
+// Clients behind a proxy dial twice as fast as the listener can answer. It must not waste its time on
+// handshakes that then time out.
+func TestFlood_OverloadFromOneSourceMakesProgress(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
-		n.slowListener()
+		_, key := n.slowListener()
 		dialer := n.dialer()
-		hello := tlstest.ClientHello(t, rawTLS(tls.Certificate{}))
-		n.replay(dialerAddress, 200, hello)
-		time.Sleep(500 * time.Millisecond)
-
-		// A dial does not wait behind the flood. Once it has begun, newer connections do not overtake it.
-		const delay = 100 * time.Millisecond
-		n.Delay(listenerAddress, dialerAddress, delay, delay)
-		other := "10.0.0.2:1" // the same source, without the delay
-		start := time.Now()
-		dialed := goError(func() error { return dialer.dialError(t, listenerAddress) })
-		time.Sleep(2 * delay)
-		for len(dialed) == 0 {
-			n.replay(other, 1, hello)
-			time.Sleep(time.Millisecond)
+		var dials sync.WaitGroup
+		var connected atomic.Int64
+		for start := time.Now(); time.Since(start) < transport.HandshakeTimeout; time.Sleep(signingTime / 2) {
+			dials.Go(func() {
+				if dialer.dialError(t, listenerAddress) == nil {
+					connected.Add(1)
+				}
+			})
 		}
-		require.NoError(t, <-dialed)
-		require.Less(t, time.Since(start), 5*delay)
+		dials.Wait()
+		require.Greater(t, key.busy(), transport.HandshakeTimeout)
+		require.Equal(t, key.signatures.Load(), connected.Load())
 	})
 }
 
-// Handshakes that succeed are not limited to a share of the time, and are not reported.
-func TestFlood_ValidHandshakesAreNotCharged(t *testing.T) {
+// A burst that the listener can answer in time is not reported.
+func TestFlood_BurstOfValidHandshakes(t *testing.T) {
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
 		const count = 100
 		listener, _ := n.slowListener()
@@ -240,65 +239,22 @@ func TestFlood_IdleConnectionsCannotBlockPeers(t *testing.T) {
 	})
 }
 
-// A HelloRetryRequest costs the listener nothing, so it earns no priority.
-func TestFlood_HelloRetryRequestHasNoPriority(t *testing.T) {
-	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
-		n.slowListener()
-		dialer := n.dialer()
-		hellos := retriedClientHellos(t)
-		var conns []net.Conn
-		for range 100 {
-			conn := n.rawDial(dialerAddress)
-			mustWrite(t, conn, hellos[:len(hellos)/2])
-			conns = append(conns, conn)
-		}
-		synctest.Wait()
-		for _, conn := range conns {
-			mustWrite(t, conn, hellos[len(hellos)/2:])
-		}
-		synctest.Wait()
-		start := time.Now()
-		require.NoError(t, dialer.dialError(t, listenerAddress))
-		require.Less(t, time.Since(start), 50*signingTime)
-	})
-}
-
-// A trusted CA may also sign for other clusters, and for processes that are now denied.
-func TestFlood_RejectedCertificatesAreCharged(t *testing.T) {
-	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
-		_, key := n.slowListener()
-		config := rawTLS(n.credentials(transport.Identity{Cluster: "search", Client: "worker"}).Certificate)
-		start := time.Now()
-		for range 60 {
-			conn := tls.Client(n.rawDial(attackerAddress), config)
-			mustWrite(t, conn, encodedHello(clientID))
-			requireRejectionFrame(t, conn, transport.CodeIdentity, "")
-		}
-		require.Less(t, key.busy(), time.Since(start)/3)
-	})
-}
-
 // remoteKey is a private key in a key store.
-type remoteKey struct {
-	crypto.Signer
-	signatures atomic.Int64
-}
+type remoteKey struct{ crypto.Signer }
 
 const keyStoreLatency = 100 * time.Millisecond
 
 func (k *remoteKey) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
-	k.signatures.Add(1)
 	time.Sleep(keyStoreLatency)
 	return k.Signer.Sign(random, digest, opts)
 }
 
-func (n *testNetwork) remoteKeyListener() *remoteKey {
+func (n *testNetwork) remoteKeyListener() {
 	credentials := n.credentials(listenerID)
 	key := &remoteKey{Signer: credentials.Certificate.PrivateKey.(crypto.Signer)}
 	credentials.Certificate.PrivateKey = key
 	n.t.Cleanup(func() { time.Sleep(keyStoreLatency) }) // Close does not wait for the key
 	n.listener(echoHandler, usingCredentials(credentials))
-	return key
 }
 
 func TestFlood_RemoteKeyHoldsNoSlot(t *testing.T) {
@@ -317,15 +273,5 @@ func TestFlood_RemoteKeyHoldsNoSlot(t *testing.T) {
 		}
 		dials.Wait()
 		require.Zero(t, failures.Load())
-	})
-}
-
-func TestFlood_RemoteSignaturesAreCharged(t *testing.T) {
-	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
-		key := n.remoteKeyListener()
-		n.replay(attackerAddress, 300, tlstest.ClientHello(t, rawTLS(tls.Certificate{})))
-		time.Sleep(time.Second)
-		require.InDelta(t, 50+125, key.signatures.Load(), 5, "the burst, and the rate for one second")
-		require.NoError(t, n.dialer().dialError(t, listenerAddress))
 	})
 }

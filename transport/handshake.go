@@ -148,7 +148,7 @@ func (h *handshake) observeRoundTrip(d time.Duration) {
 
 // readRequest runs the listener's side of the handshake up to the dialer's hello, which it
 // verifies and returns.
-func (h *handshake) readRequest(ctx context.Context, steps *scheduled) (hello, error) {
+func (h *handshake) readRequest(ctx context.Context, steps *handshakeSteps) (hello, error) {
 	var err error
 	if h.endpoint.credentials == nil {
 		err = h.readPreface()
@@ -168,7 +168,7 @@ func (h *handshake) readRequest(ctx context.Context, steps *scheduled) (hello, e
 	return request, nil
 }
 
-func (h *handshake) startServerTLS(ctx context.Context, steps *scheduled) error {
+func (h *handshake) startServerTLS(ctx context.Context, steps *handshakeSteps) error {
 	h.certificate = &peerCertificate{}
 	limited := &handshakeConn{Conn: h.raw, ctx: ctx, steps: steps}
 	conn := tls.Server(limited, &tls.Config{

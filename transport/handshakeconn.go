@@ -15,7 +15,7 @@ const (
 	// about 1.5 KiB. crypto/tls keeps the parsed message, in which a list can be ten times as large.
 	maxClientHelloBytes = 4 << 10
 	// handshakeReadBytes holds a ClientHello. crypto/tls reads in smaller parts, each of which would
-	// otherwise wait for the scheduler.
+	// otherwise be a step of its own.
 	handshakeReadBytes = 4 << 10
 	// maxRecordBytes holds the largest TLS record, and a few key updates.
 	maxRecordBytes = 18 << 10
@@ -27,14 +27,14 @@ var keyExchanges = []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.CurveP256}
 
 // handshakeConn limits the resources of a TLS handshake, until finish is called.
 //
-// On a listener, crypto/tls computes only during a step of the scheduler: a step begins when data
+// On a listener, crypto/tls computes only during one of the handshakeSteps: a step begins when data
 // has arrived, and ends when crypto/tls needs more. The peer thus cannot move work out of the
 // steps, for example by provoking a HelloRetryRequest. Writes are delayed until the step has ended,
 // so a peer that does not read cannot prolong one.
 type handshakeConn struct {
 	net.Conn
 	ctx      context.Context
-	steps    *scheduled // nil on a dialer
+	steps    *handshakeSteps // nil on a dialer
 	finished bool
 
 	received int // in the handshake, and afterwards in the current call of serverConn.Read

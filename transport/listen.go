@@ -74,18 +74,17 @@ func (e *Endpoint) Serve(handler func(*Request)) {
 		return
 	}
 	s := &server{
-		endpoint:  e,
-		handler:   handler,
-		backlog:   backlog{limit: backlogLimit()},
-		scheduler: newScheduler(),
-		streams:   map[uint64]int{},
+		endpoint: e,
+		handler:  handler,
+		backlog:  backlog{limit: backlogLimit()},
+		steps:    newStepSemaphore(),
+		streams:  map[uint64]int{},
 	}
 	e.spawn(func(ctx context.Context) { s.acceptLoop(ctx, listener) })
 }
 
 // A Request is an inbound handshake that waits for the service's answer. The handler must call at
-// most one of its methods, once. If it calls none, the dial fails with [ErrUnreachable], and counts
-// against the processor time that failed handshakes may use.
+// most one of its methods, once. If it calls none, the dial fails with [ErrUnreachable].
 type Request struct {
 	Peer    Identity // with TLS, verified against the certificate, except for the node ID
 	Service string   // as passed to Dial
@@ -94,14 +93,12 @@ type Request struct {
 	server    *server
 	handshake *handshake
 	pending   *pendingConn
-	steps     *scheduled
 	stream    *Stream // set by Accept
 }
 
 // Accept completes the handshake with reply, which may have about 1 MiB. It fails if the dialer
 // has disconnected, or the handshake has timed out.
 func (r *Request) Accept(reply []byte) (*Stream, error) {
-	r.steps.refund()
 	h := r.handshake
 	err := h.write(nil, frameHello, h.hello("", reply))
 	if err == nil {
@@ -120,17 +117,16 @@ func (r *Request) Accept(reply []byte) (*Stream, error) {
 // Reject makes the dial fail with a [RejectedError]. The reason is truncated to 512 bytes. Reject
 // logs only at debug level, because only the service can tell whether a rejection is routine.
 func (r *Request) Reject(code Code, reason string) {
-	r.steps.refund()
 	r.server.endpoint.logger.Debug("transport: request rejected", "peer", r.Peer.String(), "service", printable(r.Service), "reason", reason)
 	r.handshake.sendRejection(&RejectedError{Code: code, Reason: reason})
 }
 
 // server accepts the connections of one listener.
 type server struct {
-	endpoint  *Endpoint
-	handler   func(*Request)
-	backlog   backlog
-	scheduler *scheduler
+	endpoint *Endpoint
+	handler  func(*Request)
+	backlog  backlog
+	steps    semaphore // see handshakeSteps
 
 	mu      sync.Mutex
 	streams map[uint64]int // calls of handler in progress, by node ID
@@ -159,7 +155,7 @@ func (s *server) acceptLoop(ctx context.Context, listener net.Listener) {
 		handshakeCtx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 		pending, dropped := s.backlog.add(conn, cancel)
 		if dropped != nil {
-			s.endpoint.warn("backlog", "handshake backlog full; dropped a connection", "source", dropped.source)
+			s.endpoint.warn("backlog", "handshake backlog full; dropped a connection", "source", dropped.source.address)
 		}
 		if !s.endpoint.spawn(func(context.Context) { s.serve(handshakeCtx, pending) }) {
 			return
@@ -183,18 +179,17 @@ func (s *server) serve(ctx context.Context, pending *pendingConn) {
 		_ = conn.Close()
 		return
 	}
-	steps := &scheduled{scheduler: s.scheduler, source: pending.source}
+	steps := &handshakeSteps{listener: s.steps, source: pending.source}
 	m, err := h.readRequest(ctx, steps)
 	if err != nil {
-		// A burst of valid clients is throttled too, but its handshakes succeed.
-		if steps.throttled {
-			s.endpoint.warn("throttle", "TLS handshakes are being throttled, and some fail; check for a flood of connections", "source", pending.source)
+		if errors.Is(err, errOverloaded) {
+			s.endpoint.warn("throttle", "TLS handshakes are being throttled, and some fail; check for a flood of connections", "source", pending.source.address)
 		}
 		s.reportFailure(h, err)
 		h.lingerClose()
 		return
 	}
-	request := &Request{Peer: h.peer, Service: m.Service, Data: m.Data, server: s, handshake: h, pending: pending, steps: steps}
+	request := &Request{Peer: h.peer, Service: m.Service, Data: m.Data, server: s, handshake: h, pending: pending}
 	s.handle(request)
 	if request.stream != nil {
 		request.stream.Close()

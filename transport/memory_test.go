@@ -7,11 +7,8 @@ import (
 	"crypto/hkdf"
 	"crypto/sha256"
 	"crypto/tls"
-	"crypto/x509"
-	"encoding/asn1"
 	"encoding/binary"
 	"encoding/hex"
-	"net/url"
 	"regexp"
 	"slices"
 	"testing"
@@ -86,27 +83,4 @@ func TestStream_ReceiveCallsMeter(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []int{64, 64, 64 + 128, 128, 128 + 200, 200}, kibibytes)
 	})
-}
-
-// Each certificate is smaller than 8 KiB, but is many times as large when parsed.
-func TestChain_LimitsMemoryOfUnusedCertificates(t *testing.T) {
-	root := signCert(t, nil, issuerTemplate("root"), nil)
-	genuine := issuedBelow(t, root, 1, dialerID)
-	for name, fill := range map[string]func(*x509.Certificate){
-		"URIs":        func(c *x509.Certificate) { c.URIs = slices.Repeat([]*url.URL{{}}, 500) },
-		"DNS names":   func(c *x509.Certificate) { c.DNSNames = slices.Repeat([]string{"a"}, 2000) },
-		"constraints": func(c *x509.Certificate) { c.ExcludedDNSDomains = slices.Repeat([]string{"a"}, 1500) },
-		"subject":     func(c *x509.Certificate) { c.Subject.Country = slices.Repeat([]string{"a"}, 350) },
-		"long OID": func(c *x509.Certificate) {
-			c.UnknownExtKeyUsage = []asn1.ObjectIdentifier{slices.Repeat([]int{1}, 7000)}
-		},
-	} {
-		template := issuerTemplate("junk")
-		fill(template)
-		junk := signCert(t, nil, template, nil)
-		require.Less(t, len(junk.Raw), 8<<10, name)
-		presented := append(plainCerts(genuine), junk.Certificate)
-		_, err := transport.TrustedIntermediates(presented, []*x509.Certificate{root.Certificate}, (*x509.Certificate).CheckSignatureFrom)
-		require.ErrorContains(t, err, "do not lead to a trusted CA", name)
-	}
 }

@@ -72,7 +72,7 @@ var isInMemory = func(key crypto.PrivateKey) bool {
 
 // serverConfig returns the listener's configuration for one handshake, which stores the dialer's
 // certificate in peer.
-func (r *reloader) serverConfig(ctx context.Context, peer *peerCertificate, steps *scheduled) *tls.Config {
+func (r *reloader) serverConfig(ctx context.Context, peer *peerCertificate, steps *handshakeSteps) *tls.Config {
 	c := r.get(ctx)
 	config := r.config(ctx, c)
 	pair := &config.Certificates[0]
@@ -81,7 +81,10 @@ func (r *reloader) serverConfig(ctx context.Context, peer *peerCertificate, step
 	config.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 		steps.answered = true
 		if !isInMemory(c.pair.PrivateKey) {
-			steps.endForRemoteSignature()
+			// Suppose that a key store takes 30 ms, and that one step may run at a time. If the wait were
+			// part of the step, the listener would complete 33 handshakes per second while its processors
+			// are idle. The little work between the signature and the next read needs no step.
+			steps.end()
 		}
 		return pair, nil
 	}

@@ -264,6 +264,7 @@ func TestTLS_ReplayedClientHellos(t *testing.T) {
 	clients := tlstest.NewHostileClients(t, 0)
 	start := time.Now()
 	var stopped atomic.Bool
+	var rounds atomic.Int64
 	var flood sync.WaitGroup
 	stop := func() {
 		stopped.Store(true)
@@ -274,10 +275,11 @@ func TestTLS_ReplayedClientHellos(t *testing.T) {
 		flood.Go(func() {
 			for !stopped.Load() {
 				replayClientHello(clients, n.Address(), hello, replays)
+				rounds.Add(1)
 			}
 		})
 	}
-	testutil.Poll(t, "a warning", func() bool { return strings.Contains(logs.String(), warning) })
+	testutil.Poll(t, "several rounds of replays", func() bool { return int(rounds.Load()) >= 2*len(c.Nodes()) })
 	acquire(connect())
 	stop()
 

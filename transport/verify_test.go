@@ -1,10 +1,8 @@
 package transport_test
 
 import (
-	"bytes"
 	"crypto"
 	"crypto/ecdsa"
-	"crypto/ed25519"
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/rsa"
@@ -13,9 +11,6 @@ import (
 	"crypto/x509/pkix"
 	"encoding/asn1"
 	"fmt"
-	"io"
-	"math"
-	"math/big"
 	"net"
 	"net/url"
 	"slices"
@@ -206,169 +201,56 @@ func TestChain_AcceptsCertificateThatIsARoot(t *testing.T) {
 	})
 }
 
-// hugeRSAKey is the most expensive key that crypto/tls accepts. Its signatures are invalid.
-type hugeRSAKey struct{}
-
-const hugeRSABytes = 8192 / 8
-
-func (hugeRSAKey) Public() crypto.PublicKey {
-	return &rsa.PublicKey{N: new(big.Int).SetBytes(bytes.Repeat([]byte{0xfb}, hugeRSABytes)), E: math.MaxInt32}
-}
-
-func (hugeRSAKey) Sign(io.Reader, []byte, crypto.SignerOpts) ([]byte, error) {
-	return bytes.Repeat([]byte{0x7b}, hugeRSABytes), nil
-}
-
-// withHugeSignature replaces the signature of cert, which must be an RSA signature.
-func withHugeSignature(t *testing.T, cert *keyedCert) *keyedCert {
-	var fields struct {
-		Signed, Algorithm asn1.RawValue
-		Signature         asn1.BitString
-	}
-	_, err := asn1.Unmarshal(cert.Raw, &fields)
-	require.NoError(t, err)
-	signature, _ := hugeRSAKey{}.Sign(nil, nil, nil)
-	fields.Signature = asn1.BitString{Bytes: signature, BitLength: 8 * len(signature)}
-	der, err := asn1.Marshal(fields)
-	require.NoError(t, err)
-	changed, err := x509.ParseCertificate(der)
-	require.NoError(t, err)
-	return &keyedCert{changed, cert.key}
-}
-
-// hostileChain is what a peer without a valid key can present.
-type hostileChain struct {
-	name   string
-	chain  []*keyedCert
-	reason string
-}
-
-// hostileChains returns chains for a victim that trusts root. genuine is a valid chain, which any
-// attacker can obtain by connecting to a member.
-func hostileChains(t *testing.T, root *keyedCert, genuine []*keyedCert) []hostileChain {
-	const unknown = "unknown authority"
-	// candidates returns a leaf and count certificates that all have the name and key of its issuer.
-	candidates := func(count int, name string, issuerKey, candidateKey crypto.Signer) []*keyedCert {
-		issuer := signCert(t, nil, issuerTemplate(name), issuerKey)
-		chain := []*keyedCert{signCert(t, issuer, processTemplate(t, dialerID), nil)}
-		// Short names and signatures let 70 certificates fit into a handshake.
-		_, signerKey, err := ed25519.GenerateKey(rand.Reader)
-		require.NoError(t, err)
-		signer := &keyedCert{issuerTemplate("s"), signerKey}
-		template := issuerTemplate(name)
-		template.SubjectKeyId = []byte{1}
-		for range count {
-			chain = append(chain, signCert(t, signer, template, candidateKey))
-		}
-		return chain
-	}
-	p521 := newCurveKey(t, elliptic.P521())
-	rsaKey, err := rsa.GenerateKey(rand.Reader, 1024)
-	require.NoError(t, err)
-	hugeIssuers := candidates(6, "root", rsaKey, hugeRSAKey{})
-	hugeIssuers[0] = withHugeSignature(t, hugeIssuers[0])
-
-	forged := forgedIssuer(t, root)
-	forgedIssuers := []*keyedCert{signCert(t, forged, processTemplate(t, dialerID), nil)}
-	for range 9 {
-		forgedIssuers = append(forgedIssuers, signCert(t, forged, issuerTemplate("issuer"), nil))
-	}
-
-	manyNames := processTemplate(t, dialerID)
-	manyNames.URIs = slices.Repeat([]*url.URL{{Path: "a"}}, 9000)
-	constrained := issuerTemplate("constrained")
-	constrained.ExcludedDNSDomains = slices.Repeat([]string{"b"}, 2500)
-	constrainedIssuer := signCert(t, forged, constrained, nil)
-	constrainedLeaf := processTemplate(t, dialerID)
-	constrainedLeaf.DNSNames = slices.Repeat([]string{"a"}, 4000)
-
-	stolen := &keyedCert{genuine[0].Certificate, newCurveKey(t, elliptic.P256())}
-	return []hostileChain{
-		{"70 issuers", candidates(70, "i", p521, p521), "71 certificates exceeds limit 10"},
-		{"200 issuers", candidates(200, "i", p521, p521), "TLS handshake exceeds"},
-		{"9 P-521 issuers", candidates(9, "root", p521, p521), unknown},
-		{"RSA 8192 issuers", hugeIssuers, unknown},
-		{"RSA 8192 leaf", []*keyedCert{signCert(t, forged, processTemplate(t, dialerID), hugeRSAKey{})}, unknown},
-		{"forged signatures of the root", forgedIssuers, unknown},
-		{"9,000 names", []*keyedCert{signCert(t, forged, manyNames, nil)}, unknown},
-		{"name constraints", []*keyedCert{signCert(t, constrainedIssuer, constrainedLeaf, nil), constrainedIssuer}, unknown},
-		{"copied chain", append([]*keyedCert{stolen}, genuine[1:]...), "invalid signature"},
-		{"copied chain and 9,000 names", slices.Concat([]*keyedCert{stolen}, genuine[1:], []*keyedCert{signCert(t, forged, manyNames, nil)}), "do not lead to a trusted CA"},
-	}
-}
-
-// leastCPU returns the least CPU time that the process needs for one of several calls of f.
-func leastCPU(f func()) time.Duration {
-	least := time.Duration(math.MaxInt64)
-	for range 5 {
-		before := testutil.CPUTime()
-		f()
-		least = min(least, testutil.CPUTime()-before)
-	}
-	return least
-}
-
-// The times include the hostile side. Without the limits, the first case takes over 50 times as
-// long as a valid handshake.
-func TestChain_HostileChainsAreCheap(t *testing.T) {
-	const maxRatio = 8
+// Each case is what a peer without a valid key can present. Any attacker can obtain the genuine chain
+// by connecting to a member.
+func TestChain_RejectsHostileChains(t *testing.T) {
 	withPlaintext(t, func(t *testing.T, n *testNetwork) {
 		root := signCert(t, nil, issuerTemplate("root"), nil)
 		genuine := issuedBelow(t, root, 1, transport.Identity{Cluster: "billing", Member: true})
 		victim := n.listener(echoHandler, usingCredentials(transport.Credentials{Certificate: presentedChain(genuine...), Roots: []*x509.Certificate{root.Certificate}}))
-		valid := leastCPU(func() { require.NoError(t, victim.dialError(t, listenerAddress)) })
-		t.Logf("valid handshake: %v", valid)
+		copied := []*keyedCert{{genuine[0].Certificate, newCurveKey(t, elliptic.P256())}, genuine[1]}
 
-		for i, c := range hostileChains(t, root, genuine) {
+		// withJunk adds a certificate that is smaller than 8 KiB, but many times as large when parsed.
+		withJunk := func(fill func(*x509.Certificate)) []*keyedCert {
+			template := issuerTemplate("junk")
+			fill(template)
+			junk := signCert(t, nil, template, nil)
+			require.Less(t, len(junk.Raw), 8<<10)
+			return append(slices.Clone(copied), junk)
+		}
+		const tooLarge = "do not lead to a trusted CA"
+		for i, c := range []struct {
+			name   string
+			chain  []*keyedCert
+			reason string
+		}{
+			{"11 certificates", slices.Repeat(copied[:1], 11), "11 certificates exceeds limit 10"},
+			{"200 certificates", slices.Repeat(copied[:1], 200), "TLS handshake exceeds"},
+			{"forged issuer", issuedBelow(t, forgedIssuer(t, root), 1, dialerID), "unknown authority"},
+			{"copied chain", copied, "invalid signature"},
+			{"URIs", withJunk(func(c *x509.Certificate) { c.URIs = slices.Repeat([]*url.URL{{}}, 500) }), tooLarge},
+			{"DNS names", withJunk(func(c *x509.Certificate) { c.DNSNames = slices.Repeat([]string{"a"}, 2000) }), tooLarge},
+			{"constraints", withJunk(func(c *x509.Certificate) { c.ExcludedDNSDomains = slices.Repeat([]string{"a"}, 1500) }), tooLarge},
+			{"subject", withJunk(func(c *x509.Certificate) { c.Subject.Country = slices.Repeat([]string{"a"}, 350) }), tooLarge},
+			{"long OID", withJunk(func(c *x509.Certificate) {
+				c.UnknownExtKeyUsage = []asn1.ObjectIdentifier{slices.Repeat([]int{1}, 7000)}
+			}), tooLarge},
+		} {
 			config := rawTLS(presentedChain(c.chain...))
 			time.Sleep(transport.LogInterval + time.Second)
 			before := len(victim.log.String())
-			asListener := leastCPU(func() {
-				conn := tls.Client(n.rawDial(attackerAddress), config)
-				_, err := conn.Read(make([]byte, 1))
-				require.Error(t, err, c.name)
-				synctest.Wait()
-			})
+			_, err := tls.Client(n.rawDial(attackerAddress), config).Read(make([]byte, 1))
+			require.Error(t, err, c.name)
+			synctest.Wait()
 			require.Contains(t, victim.log.String()[before:], c.reason, c.name)
 
 			address := fmt.Sprintf("10.0.1.%d:7400", i)
 			n.rawListener(address, func(conn net.Conn) { _ = tls.Server(conn, config).Handshake() })
-			asDialer := leastCPU(func() {
-				err := victim.dialError(t, address)
-				require.ErrorIs(t, err, transport.ErrRejected, c.name)
-				require.ErrorContains(t, err, c.reason, c.name)
-			})
-
-			t.Logf("%s: %v as listener, %v as dialer", c.name, asListener, asDialer)
-			if valid > 0 { // the clock is coarse on some systems
-				require.Less(t, max(asListener, asDialer), maxRatio*valid, c.name)
-			}
+			err = victim.dialError(t, address)
+			require.ErrorIs(t, err, transport.ErrRejected, c.name)
+			require.ErrorContains(t, err, c.reason, c.name)
 		}
 	})
-}
-
-// The number of signature checks is limited, and none uses a key that the peer has made up.
-func TestChain_ChecksFewSignatures(t *testing.T) {
-	root := signCert(t, nil, issuerTemplate("root"), nil)
-	genuine := issuedBelow(t, root, 2, dialerID)
-	cases := append(hostileChains(t, root, genuine),
-		hostileChain{name: "repeated intermediate", chain: slices.Concat(genuine, slices.Repeat(genuine[1:2], 7))})
-	for _, c := range cases {
-		valid := 0
-		invalid := 0
-		_, _ = transport.TrustedIntermediates(plainCerts(c.chain), []*x509.Certificate{root.Certificate}, func(cert, issuer *x509.Certificate) error {
-			require.True(t, issuer.Equal(root.Certificate) || slices.ContainsFunc(plainCerts(genuine[1:]), issuer.Equal), c.name)
-			err := cert.CheckSignatureFrom(issuer)
-			if err == nil {
-				valid++
-			} else {
-				invalid++
-			}
-			return err
-		})
-		require.LessOrEqual(t, valid, len(genuine), c.name)
-		require.LessOrEqual(t, invalid, 4, c.name)
-	}
 }
 
 func TestHandshake_RefusesExpensiveKeyExchanges(t *testing.T) {
