@@ -13,8 +13,6 @@ import (
 	"io/fs"
 	"slices"
 	"time"
-
-	"github.com/palisade-go/palisade/internal/tlserror"
 )
 
 // Credentials holds a process's certificate and the CAs that it trusts. It is also a
@@ -61,14 +59,14 @@ func (f SourceFunc) Credentials(ctx context.Context) (Credentials, error) { retu
 func ParseCredentials(ca, cert, key []byte) (Credentials, error) {
 	roots, err := parseRoots(ca)
 	if err != nil {
-		return Credentials{}, &tlserror.FileError{Files: tlserror.CA, Err: err}
+		return Credentials{}, &FileError{Fields: "CAFile", Err: err}
 	}
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
-		return Credentials{}, &tlserror.FileError{Files: tlserror.CertAndKey, Err: err}
+		return Credentials{}, &FileError{Fields: "CertFile and KeyFile", Err: err}
 	}
 	if _, err := decodePEM(cert); err != nil {
-		return Credentials{}, &tlserror.FileError{Files: tlserror.Cert, Err: err}
+		return Credentials{}, &FileError{Fields: "CertFile", Err: err}
 	}
 	return Credentials{Certificate: pair, Roots: roots}, nil
 }

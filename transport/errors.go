@@ -111,3 +111,26 @@ func printable(text string) string {
 	}
 	return text
 }
+
+// FileError reports a problem with the contents of the files of a [TLS].
+type FileError struct {
+	// Fields names the fields at fault: "CAFile", "CertFile" or "CertFile and KeyFile".
+	Fields string
+	Err    error
+}
+
+// Error implements the error interface.
+func (e *FileError) Error() string { return e.Fields + ": " + e.Err.Error() }
+
+// Unwrap returns e.Err.
+func (e *FileError) Unwrap() error { return e.Err }
+
+// Problems with a certificate that another setting may have caused.
+var (
+	// ErrWrongCluster reports that a certificate is for another cluster.
+	ErrWrongCluster = errors.New("wrong cluster name")
+	// ErrMapping reports that the [Mapper] has refused a certificate.
+	ErrMapping = errors.New("identity mapping")
+	// ErrNoMapping reports that there is no [Mapper], and a certificate has no palisade:// URI for its role.
+	ErrNoMapping = errors.New("DNS or SPIFFE names need an identity mapping")
+)

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/palisade-go/palisade/internal/charset"
-	"github.com/palisade-go/palisade/internal/tlserror"
 )
 
 // Identity names a process, or the holder of a certificate. Exactly one of Member, Node and Client
@@ -156,7 +155,7 @@ func checkURI(certificate *x509.Certificate, want Identity) error {
 	named := identityURIs(certificate)
 	switch {
 	case len(named) == 0:
-		return fmt.Errorf("certificate has no %s URI SAN, want %s; %w", want.role(), want.uri(), tlserror.ErrNoMapping)
+		return fmt.Errorf("certificate has no %s URI SAN, want %s; %w", want.role(), want.uri(), ErrNoMapping)
 	case len(named) > 1:
 		return fmt.Errorf("certificate has %d %s URI SANs, want only %s", len(named), want.role(), want.uri())
 	}
@@ -167,7 +166,7 @@ func checkURI(certificate *x509.Certificate, want Identity) error {
 	case got.role() != want.role():
 		return fmt.Errorf("%w: got %s certificate %s, want %s certificate %s", errRole, got.role(), named[0], want.role(), want.uri())
 	case got.Cluster != want.Cluster:
-		return fmt.Errorf("certificate is for %s, want %s: %w", named[0], want.uri(), tlserror.ErrCluster)
+		return fmt.Errorf("certificate is for %s, want %s: %w", named[0], want.uri(), ErrWrongCluster)
 	case named[0] != want.uri():
 		return fmt.Errorf("certificate is for %s, want %s", named[0], want.uri())
 	}

@@ -7,8 +7,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/palisade-go/palisade/internal/tlserror"
 )
 
 // A Mapper maps a verified certificate to a member, client or administrator. Use
@@ -237,7 +235,7 @@ func matchRules(rules []nameRule, name string) []Identity {
 // checkMapped checks that got, the result of a Mapper, authenticates want.
 func checkMapped(got, want Identity) error {
 	if got.Cluster != "" && got.Cluster != want.Cluster {
-		return fmt.Errorf("certificate is for cluster %q, want %q: %w", got.Cluster, want.Cluster, tlserror.ErrCluster)
+		return fmt.Errorf("certificate is for cluster %q, want %q: %w", got.Cluster, want.Cluster, ErrWrongCluster)
 	}
 	got.Cluster = want.Cluster
 	if got != want.certified() {

@@ -14,8 +14,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/palisade-go/palisade/internal/tlserror"
 )
 
 const (
@@ -402,7 +400,7 @@ func (r *reloader) callMapper(ctx context.Context, g guard, chains [][]*x509.Cer
 		err = id.checkCertified()
 	}
 	if err != nil {
-		return Identity{}, fmt.Errorf("%w: %w", tlserror.ErrMapping, err)
+		return Identity{}, fmt.Errorf("%w: %w", ErrMapping, err)
 	}
 	return id, nil
 }

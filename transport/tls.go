@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"strings"
-
-	"github.com/palisade-go/palisade/internal/tlserror"
 )
 
 // TLS configures mutual TLS for a node or client. The zero value is invalid: set all
@@ -115,7 +113,7 @@ func (t TLS) certificateError(err error) error {
 	case t.Source != nil:
 		return fmt.Errorf("cannot use Source: %w", err)
 	}
-	return &tlserror.FileError{Files: tlserror.Cert, Err: err}
+	return &FileError{Fields: "CertFile", Err: err}
 }
 
 // Check validates t, reads its files and verifies that the certificate is for a

@@ -11,7 +11,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/palisade-go/palisade/internal/tlserror"
+	"github.com/palisade-go/palisade/transport"
 )
 
 // Prefix begins the name of every environment variable.
@@ -156,22 +156,22 @@ func (c *Checker) Name(s Setting) string {
 // settings that may be at fault.
 func (c *Checker) AddTLS(err error) {
 	add := func(format string, args ...any) { c.add(format, args) }
-	var file *tlserror.FileError
+	var file *transport.FileError
 	switch {
 	case err == nil:
-	case c.name == nil && errors.Is(err, tlserror.ErrNoMapping):
+	case c.name == nil && errors.Is(err, transport.ErrNoMapping):
 		add("%w: set %v", err, MemberNames)
 	case c.name == nil || !errors.As(err, &file): // err names the fields
 		add("%w", err)
-	case file.Files == tlserror.CA:
+	case file.Fields == "CAFile":
 		add("%v: %w", CACert, file.Err)
-	case file.Files == tlserror.CertAndKey:
+	case file.Fields == "CertFile and KeyFile":
 		add("%v and %v: %w", Cert, Key, file.Err)
-	case errors.Is(err, tlserror.ErrMapping):
+	case errors.Is(err, transport.ErrMapping):
 		add("%v does not fit %v, %v and %v: %w", Cert, MemberNames, ClientNames, AdminNames, file.Err)
-	case errors.Is(err, tlserror.ErrNoMapping):
+	case errors.Is(err, transport.ErrNoMapping):
 		add("%v: %w: set %v, and %v or %v", Cert, file.Err, MemberNames, ClientNames, AdminNames)
-	case errors.Is(err, tlserror.ErrCluster):
+	case errors.Is(err, transport.ErrWrongCluster):
 		add("%v: %w; check %v", Cert, file.Err, Cluster)
 	default:
 		add("%v: %w", Cert, file.Err)
