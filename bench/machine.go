@@ -31,7 +31,7 @@ func (r *run) recordEnvironment(start time.Time) {
 	r.results.Settings = map[string]string{
 		"rounds": strconv.Itoa(r.rounds), "for": r.trial.Duration.String(), "warm": r.trial.Warmup.String(),
 		"settle": r.trial.Settle.String(), "idle": r.trial.Idle.String(), "leases": strconv.Itoa(r.trial.Leases),
-		"holders": strconv.Itoa(r.trial.Holders), "saturate": r.trial.Saturate.String(),
+		"holders":     strconv.Itoa(r.trial.Holders),
 		"long-rounds": strconv.Itoa(r.longRounds), "seed": strconv.FormatUint(r.seed, 10),
 	}
 }

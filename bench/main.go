@@ -136,11 +136,10 @@ func parse(args []string) (settings, error) {
 	flags.Uint64Var(&s.seed, "seed", 0, "seed for the order of the turns (default random)")
 	flags.DurationVar(&s.trial.Duration, "for", 300*time.Millisecond, "measurement time of a short turn")
 	flags.DurationVar(&s.trial.Warmup, "warm", 100*time.Millisecond, "warm-up time of a short turn")
-	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring the idle and scale workloads")
-	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of the idle and scale workloads")
-	flags.DurationVar(&s.trial.Saturate, "saturate", 10*time.Minute, "duration of the saturated workload")
+	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring an idle cluster or a fixed load")
+	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of an idle cluster or a fixed load")
 	flags.DurationVar(&s.trial.Flood, "flood", 6*time.Second, "measurement time of a turn of the noisy workloads")
-	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases and list workloads, and their upper limit in scale")
+	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases and list workloads")
 	flags.IntVar(&s.trial.Holders, "holders", 4000, "upper limit on the number of clients of any workload that holds one lease on each")
 	flags.StringVar(&s.profiles, "cpuprofile", "", "directory for a CPU profile of each Go process")
 	flags.StringVar(&s.dir, "dir", ".", "parent directory for cluster data; must be on disk")
@@ -152,8 +151,8 @@ func parse(args []string) (settings, error) {
 	if flags.NArg() > 0 {
 		return s, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	if min(s.rounds, s.longRounds) < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Saturate, s.trial.Flood) <= 0 || min(s.trial.Leases, s.trial.Holders) < 1 {
-		return s, errors.New("-rounds, -long-rounds, -for, -saturate, -flood, -idle, -leases and -holders must be positive; -warm and -settle must not be negative")
+	if min(s.rounds, s.longRounds) < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Flood) <= 0 || min(s.trial.Leases, s.trial.Holders) < 1 {
+		return s, errors.New("-rounds, -long-rounds, -for, -flood, -idle, -leases and -holders must be positive; -warm and -settle must not be negative")
 	}
 	s.command = command(flags)
 	if s.seed == 0 {

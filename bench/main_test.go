@@ -92,7 +92,7 @@ func TestBench_Smoke(t *testing.T) {
 	dir := diskDir(t)
 	out := t.TempDir()
 	err := bench(t.Context(), []string{
-		"-peers", "palisade,floor", "-only", "idle,own-1,on-leader,own-16,one-16,many,leases,list", "-rounds", "1",
+		"-peers", "palisade,floor", "-only", "idle,own-1,own-16,one-16,many,leases,list", "-rounds", "1",
 		"-for", "100ms", "-warm", "20ms", "-settle", "100ms", "-idle", "100ms", "-leases", "300",
 		"-dir", dir, "-out", out,
 	})
@@ -108,7 +108,7 @@ func TestBench_Smoke(t *testing.T) {
 	}{
 		{"baseline", "machine", workload.SyncP50},
 		{"baseline", "machine", workload.RoundTripP50},
-		{"on-leader", "floor", workload.AcquireP50},
+		{"own-1", "floor", workload.AcquireP50},
 		{"own-1", "palisade", workload.AcquireP50},
 		{"own-1", "palisade", workload.ReleaseP50},
 		{"own-16", "palisade", workload.PairsPerSecond},
@@ -145,34 +145,18 @@ func TestBench_Smoke(t *testing.T) {
 func TestBench_Clients(t *testing.T) {
 	out := t.TempDir()
 	require.NoError(t, bench(t.Context(), []string{
-		"-peers", "clients", "-only", "on-leader,own-16,holders-250,spares", "-rounds", "1",
+		"-peers", "clients", "-only", "own-16,holders-250,spares", "-rounds", "1",
 		"-for", "100ms", "-warm", "20ms", "-settle", "100ms", "-idle", "100ms", "-holders", "10",
 		"-dir", diskDir(t), "-out", out, "-cpuprofile", out,
 	}))
 	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
 	require.NoError(t, err)
-	for _, row := range []string{`on-leader,acquire p50 \(ms\)`, `own-16,pairs/s`, `holders-250,leases kept`, `spares,memory / that with clients`} {
+	for _, row := range []string{`own-16,pairs/s`, `holders-250,leases kept`, `spares,memory / that with clients`} {
 		require.Regexp(t, row+`,clients,[0.]*[1-9]`, string(csv))
 	}
 	profiles, err := filepath.Glob(filepath.Join(out, "palisade-*.pprof"))
 	require.NoError(t, err)
 	require.Len(t, profiles, 3*driver.Members, "three clusters")
-}
-
-func TestBench_Scale(t *testing.T) {
-	testutil.Integration(t)
-	out := t.TempDir()
-	require.NoError(t, bench(t.Context(), []string{
-		"-peers", "clients", "-only", "scale-6", "-rounds", "1",
-		"-for", "300ms", "-warm", "50ms", "-settle", "0", "-idle", "500ms", "-leases", "240", "-dir", diskDir(t), "-out", out,
-	}))
-	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
-	require.NoError(t, err)
-	require.Contains(t, string(csv), "scale-6,replicas,clients,6,")
-	require.Regexp(t, `leases stored,clients,1\d\d,`, string(csv), "about half")
-	for _, metric := range []string{"commands applied/s", "log bytes/s", "client connections"} {
-		require.Regexp(t, metric+`,clients,[1-9]`, string(csv))
-	}
 }
 
 // TestBench_Sharding checks that the limits and counters reach real members. It asserts only
@@ -200,12 +184,11 @@ func TestBench_Noisy(t *testing.T) {
 	testutil.Integration(t)
 	out := t.TempDir()
 	require.NoError(t, bench(t.Context(), []string{
-		"-peers", "clients", "-only", "noisy,busy", "-rounds", "1", "-long-rounds", "1", "-flood", "1s", "-dir", diskDir(t), "-out", out,
+		"-peers", "clients", "-only", "noisy", "-rounds", "1", "-long-rounds", "1", "-flood", "1s", "-dir", diskDir(t), "-out", out,
 	}))
 	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
 	require.NoError(t, err)
 	require.Regexp(t, `noisy-quiet,pairs/s,clients,[1-9]`, string(csv))
-	require.Regexp(t, `busy-shared,pairs/s,clients,[1-9]`, string(csv))
 	for _, kind := range []string{"acquires", "reads", "watches", "connections", "lists", "attaches"} {
 		require.Regexp(t, "noisy-"+kind+`,flood: operations/s,clients,[0.]*[1-9]`, string(csv))
 	}

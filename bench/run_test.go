@@ -119,7 +119,7 @@ func runComparisons(t *testing.T, r *run) {
 }
 
 func TestRun_PlanComparisons(t *testing.T) {
-	r, _ := newTestRun(t, "own-1,on-leader,one,hold-16,cached-1,leader,idle-32,leases",
+	r, _ := newTestRun(t, "own-1,one,hold-16,async-1,leader,idle-32,leases",
 		palisade.Driver{}, palisade.GroupsDriver{Groups: 1}, &fakeDriver{name: "plain"})
 	r.baselines = baseline.Systems()
 	var got []string
@@ -131,8 +131,7 @@ func TestRun_PlanComparisons(t *testing.T) {
 		got = append(got, strings.Join(names, " "))
 	}
 	require.Equal(t, []string{
-		"own-1:palisade own-1:groups-1 own-1:plain cached-1:palisade",
-		"on-leader:palisade on-leader:plain on-leader:floor",
+		"own-1:palisade own-1:groups-1 own-1:plain own-1:floor async-1:palisade",
 		"one-16:palisade one-16:groups-1 one-16:plain",
 		"hold-16:palisade hold-16:groups-1 hold-16:plain",
 		"leader:palisade leader:plain",

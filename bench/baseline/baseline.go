@@ -108,7 +108,7 @@ type System struct {
 // Systems returns the baselines.
 func Systems() []System {
 	return []System{
-		{floor.Driver{}, map[string]workload.Workload{"on-leader": workload.Own(1)}},
+		{floor.Driver{}, map[string]workload.Workload{"own-1": workload.Own(1)}},
 	}
 }
 

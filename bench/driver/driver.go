@@ -32,11 +32,9 @@ type Config struct {
 	// Groups is the number of Raft groups of a Sharded driver. Zero selects its
 	// default.
 	Groups int
-	// Members is the cluster size of a Sharded driver, and Clients is the number of
-	// pools of a Connector. Zero selects three.
-	Members, Clients int
-	// ClientProcesses is the number of Palisade clients that each have a process of their own. They are
-	// one tenant, and with TLS not that of Sharer.Dial. If there are any, they run the pools.
+	// Members is the cluster size of a Sharded driver. Zero selects three.
+	Members int
+	// ClientProcesses is the number of Palisade clients that each have a process of their own; see Loader.
 	ClientProcesses int
 	// Delay is the time for which proxies hold back data between Palisade members, in each direction.
 	// Zero means no proxies.
@@ -46,8 +44,6 @@ type Config struct {
 	// LogBandwidth limits the Raft log of each Palisade member, in bytes per second. Zero means
 	// no limit.
 	LogBandwidth int
-	// MaxConnections sets member.ClientLimits.MaxConnections. Other systems ignore it.
-	MaxConnections int
 	// TLS enables mutual TLS on all connections. Only the palisade, clients and etcd drivers support it.
 	TLS bool
 }
@@ -103,7 +99,7 @@ type LeaderKiller interface {
 	RestartMember(ctx context.Context, member int) error
 }
 
-// Stopper is a Cluster that supports the rolling restart workload.
+// Stopper is a Cluster whose members can stop gracefully.
 type Stopper interface {
 	LeaderKiller
 	// Stop shuts a member down gracefully and waits for it to exit.
@@ -128,8 +124,6 @@ type Counters struct {
 	Syncs     uint64 // of its Raft log
 	// LogBusy is the time that its log writes have needed at Config.LogBandwidth.
 	LogBusy time.Duration
-	// Terms holds the last Raft term that it has seen in each group.
-	Terms []uint64
 }
 
 // HolderStarter is a Cluster that supports the holder crash workload.
@@ -156,8 +150,6 @@ type Connector interface {
 	Connect(ctx context.Context) (loadgen.Locker, error)
 	// OpenSpare is like Connect, but the Locker has a spare instead of a client.
 	OpenSpare(ctx context.Context) (loadgen.Locker, error)
-	// Fill acquires and holds keys on a pool's client.
-	Fill(ctx context.Context, pool int, l Load) error
 	// Stats returns the statistics of each member.
 	Stats(ctx context.Context) ([]Stats, error)
 }
@@ -198,14 +190,6 @@ type Stats struct {
 	Leases       int    // in this member's replicas
 	// Batches counts the log entries this member has proposed since it started.
 	Batches uint64
-
-	Groups  []int  // groups with a replica on this member
-	Leaders int    // groups that it leads
-	Clients int    // connected clients
-	Applied uint64 // log entries applied by its replicas
-	// LogBytes is the payload of the entries that a Connector's pools have committed to Groups.
-	// It is counted only if Config.Clients is set.
-	LogBytes uint64
 }
 
 // Load describes the leases for a Fill to hold.

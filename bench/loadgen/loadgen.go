@@ -31,8 +31,6 @@ const (
 	One
 	// Many makes each worker acquire its 16 private keys at once.
 	Many
-	// Unique uses a new key for each pair, which spreads the load evenly over the groups.
-	Unique
 	// Listed makes all workers acquire all keys of Plan.List at once.
 	Listed
 )
@@ -58,8 +56,6 @@ type Plan struct {
 	Sufficient time.Duration
 	// Hold is the delay between each acquire and its release.
 	Hold time.Duration
-	// Cache enables lock caching. It needs a CachingLocker.
-	Cache bool
 	// Async ends a pair without waiting for its release. It needs an AsyncLocker.
 	Async bool
 	// Pause is the delay after each pair.
@@ -81,9 +77,6 @@ func (p Plan) keys(worker int) func(iteration int) []string {
 	}
 	if p.Keys == Listed {
 		return func(int) []string { return p.List }
-	}
-	if p.Keys == Unique {
-		return func(iteration int) []string { return []string{fmt.Sprintf("%s/%d/%d", p.Prefix, worker, iteration)} }
 	}
 	own := make([]string, keysPerWorker)
 	for i := range own {
@@ -173,11 +166,6 @@ type Locker interface {
 // AsyncLocker is a Locker that can release without waiting for confirmation.
 type AsyncLocker interface {
 	ReleaseAsync() error
-}
-
-// CachingLocker is a Locker that can keep a released key for its next acquire.
-type CachingLocker interface {
-	AcquireCached(ctx context.Context, key string) error
 }
 
 // Pool runs workers. It keeps their Lockers open between plans.
@@ -281,10 +269,7 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 		if start >= w.to {
 			return r, nil
 		}
-		err := w.acquire(ctx, locker, keys(iteration))
-		if errors.Is(err, errors.ErrUnsupported) {
-			return r, err // Run cancels ctx, and pgx would close its connection during Release
-		}
+		err := locker.Acquire(ctx, keys(iteration))
 		granted := w.now()
 		if err == nil && w.plan.RecordGrants {
 			r.Grants = append(r.Grants, Grant{start, granted})
@@ -320,16 +305,6 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 		}
 	}
 	return r, nil
-}
-
-func (w worker) acquire(ctx context.Context, locker Locker, keys []string) error {
-	if !w.plan.Cache {
-		return locker.Acquire(ctx, keys)
-	}
-	if caching, ok := locker.(CachingLocker); ok {
-		return caching.AcquireCached(ctx, keys[0])
-	}
-	return errors.ErrUnsupported
 }
 
 func (w worker) release(ctx context.Context, locker Locker) error {

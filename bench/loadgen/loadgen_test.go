@@ -199,13 +199,6 @@ func TestPool_ErrorAbortsRun(t *testing.T) {
 	require.ErrorContains(t, err, "worker ")
 }
 
-func TestPool_UnsupportedPlanLeavesLockersUnused(t *testing.T) {
-	b := &fakeLocks{}
-	_, err := b.pool().Run(t.Context(), Plan{Workers: 2, Cache: true, Prefix: "k", Duration: time.Hour})
-	require.ErrorIs(t, err, errors.ErrUnsupported)
-	require.Zero(t, b.releases)
-}
-
 func TestPool_IgnoreErrors(t *testing.T) {
 	b := &fakeLocks{acquireTime: ms, releaseTime: ms, fail: func(iteration int) error {
 		if iteration%2 == 1 {

@@ -148,8 +148,6 @@ var targets = append([]target{
 	{text: "bandwidth: throughput, 3 groups with hash tags / 1 group", value: rate("bandwidth-3-tags", palisade), by: rate("bandwidth-1", palisade), limit: 2, atLeast: true},
 	{text: "delay-leader: acquire p50, 8 groups / 1 key", value: latency("delay-leader-8"), by: latency("delay-leader-1"), limit: 1.2},
 	{text: "delay-follower: acquire p50, 8 groups / 1 key", value: latency("delay-follower-8"), by: latency("delay-follower-1"), limit: 1.2},
-	{text: "busy: throughput beside a light tenant / alone", value: rate("busy-shared", clients), by: rate("busy-alone", clients), limit: 0.9, atLeast: true},
-	{text: "renewal entries: 1,000,000 leases / 3,000 leases", value: series{"leases", palisade, workload.Renewals}, by: series{"renewing", palisade, workload.Renewals}, limit: 1.1, leases: fullLoad},
 	{text: "heap bytes per lease and replica, 1,000,000 leases", value: series{"leases", palisade, workload.HeapPerLease}, limit: 600, leases: fullLoad},
 	{text: "startup with 1,000,000 leases, ms", value: series{"leases", palisade, workload.Startup}, limit: 10_000, leases: fullLoad},
 	{text: "list: first page of 1,000,000 keys, ms", value: series{"list", palisade, workload.FirstPage}, limit: 10, leases: fullLoad},
@@ -161,22 +159,15 @@ var targets = append([]target{
 	{text: "holders-1000: % of a core", value: series{"holders-1000", clients, workload.CPU}, limit: 35},
 	allLeasesKept("holders-4000"),
 	allLeasesKept("reconnect"),
-	allLeasesKept("limited"),
 	allLeasesKept("overload-cpu"),
-	allLeasesKept("overload-disk"),
 	{text: "overload-cpu: throughput / peak", value: rate("overload-cpu", clients), by: series{"overload-cpu", clients, workload.PeakRate}, limit: 0.8, atLeast: true},
-	{text: "overload-disk: throughput / peak", value: rate("overload-disk", clients), by: series{"overload-disk", clients, workload.PeakRate}, limit: 0.8, atLeast: true},
 
 	// The advice of "Choosing Groups and Replicas" in docs/operations.md
 	{text: "hold-16: throughput, default / 1 group", value: rate("hold-16", palisade), by: rate("hold-16", "groups-1"), limit: 0.9, atLeast: true},
 	{text: "hold-256: throughput, default / 1 group", value: rate("hold-256", palisade), by: rate("hold-256", "groups-1"), limit: 0.9, atLeast: true},
-	{text: "commands on busiest member: scale-12 / scale-3", value: series{"scale-12", clients, workload.CommandsApplied}, by: series{"scale-3", clients, workload.CommandsApplied}, limit: 0.35},
-	{text: "leases on busiest member: scale-12 / scale-3", value: series{"scale-12", clients, workload.LeasesStored}, by: series{"scale-3", clients, workload.LeasesStored}, limit: 0.35},
 
-	// ReleaseAsync and WithCache
+	// ReleaseAsync
 	{text: "throughput: async-1 / own-1", value: rate("async-1", palisade), by: rate("own-1", palisade), limit: 1.5, atLeast: true},
-	{text: "throughput: cached-1 / own-1 of Redis", value: rate("cached-1", palisade), by: rate("own-1", "redis"), limit: 100, atLeast: true},
-	{text: "acquire p50: cached-recall / own-1", value: series{"cached-recall", palisade, workload.AcquireP50}, by: serial(palisade, workload.AcquireP50), limit: 3},
 }, noisyTargets()...)
 
 // allLeasesKept returns the target that every holder of a workload keeps its lease.

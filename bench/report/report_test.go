@@ -55,13 +55,9 @@ func sampleResults() *Results {
 		add("one-16", "etcd", round, map[string]float64{"pairs/s": []float64{100, 30, 80}[round-1]})
 	}
 	add("leases", "palisade", 1, map[string]float64{"startup": 12_345.6, "heap/lease and replica": 512, "renewal entries/s": 6})
-	add("renewing", "palisade", 1, map[string]float64{"renewal entries/s": 6})
-	r.Samples = append(r.Samples,
-		Sample{"scale-3", clients, 1, workload.Values{workload.LeasesStored.Name: 48_000}},
-		Sample{"scale-12", clients, 1, workload.Values{workload.LeasesStored.Name: 12_000}})
 	r.Skips = []Skip{
 		{System: "zookeeper", Reason: "not installed (apt-get install zookeeper)"},
-		{System: "etcd", Workload: "scale-3", Reason: "not sharded"},
+		{System: "etcd", Workload: "delay-leader-1", Reason: "not sharded"},
 		{System: "etcd", Workload: "idle-32", Reason: "not sharded"},
 		{System: "palisade", Workload: "own-256", Reason: "open: no port", Failed: true},
 	}

@@ -119,12 +119,11 @@ func (r *Results) WriteTables(w io.Writer) {
 	r.writeVerdicts(w)
 	r.writeBaseline(w)
 	for _, l := range workload.All() {
-		if systems := r.systems(l.Name); len(systems) > 0 && l.Family() != "scale" {
+		if systems := r.systems(l.Name); len(systems) > 0 {
 			fmt.Fprintf(w, "\n**%s**: %s\n\n", l.Name, l.Description)
 			r.writeWorkload(w, l.Name, systems)
 		}
 	}
-	r.writeScale(w)
 	if len(r.Skips) > 0 {
 		fmt.Fprintf(w, "\nNot measured:\n\n")
 		for _, line := range r.skips() {
@@ -197,66 +196,33 @@ func (r *Results) writeVerdicts(w io.Writer) {
 	fmt.Fprintf(w, "\n%d of %d targets were measured. Results are medians, with confidence intervals in parentheses.\n", measured, len(r.Verdicts))
 }
 
-// column selects the samples of one workload and system.
-type column struct{ title, workload, system string }
-
-// writeWorkload compares Palisade with each other system.
+// writeWorkload writes one row per measured metric, and compares Palisade with each other system.
+// Ratios are computed within each round.
 func (r *Results) writeWorkload(w io.Writer, name string, systems []string) {
-	var columns []column
-	var ratios [][2]column
-	for _, p := range systems {
-		columns = append(columns, column{p, name, p})
-		if p != palisade && slices.Contains(systems, palisade) {
-			ratios = append(ratios, [2]column{{palisade, name, palisade}, {p, name, p}})
-		}
+	var others []string
+	if systems[0] == palisade {
+		others = systems[1:]
 	}
-	r.writeMetrics(w, columns, ratios)
-}
-
-// writeScale compares each cluster size with the smallest.
-func (r *Results) writeScale(w io.Writer) {
-	var columns []column
-	for _, l := range workload.Scale() {
-		if len(r.systems(l.Name)) > 0 {
-			columns = append(columns, column{l.Name, l.Name, clients})
-		}
-	}
-	if len(columns) == 0 {
-		return
-	}
-	var ratios [][2]column
-	for _, c := range columns[1:] {
-		ratios = append(ratios, [2]column{c, columns[0]})
-	}
-	fmt.Fprintf(w, "\n**scale**: %s\n\n", workload.Scale()[0].Description)
-	r.writeMetrics(w, columns, ratios)
-}
-
-// writeMetrics writes one row per measured metric. Ratios are computed within each round.
-func (r *Results) writeMetrics(w io.Writer, columns []column, ratios [][2]column) {
 	var t table
-	header := []string{""}
-	for _, c := range columns {
-		header = append(header, c.title)
-	}
-	for _, pair := range ratios {
-		header = append(header, pair[0].title+" / "+pair[1].title)
+	header := append([]string{""}, systems...)
+	for _, other := range others {
+		header = append(header, palisade+" / "+other)
 	}
 	t.row(header...)
 	for _, m := range workload.Metrics {
-		rounds := func(c column) map[int]float64 { return r.Rounds(c.workload, c.system, m.Name) }
-		if !slices.ContainsFunc(columns, func(c column) bool { return len(rounds(c)) > 0 }) {
+		rounds := func(system string) map[int]float64 { return r.Rounds(name, system, m.Name) }
+		if !slices.ContainsFunc(systems, func(system string) bool { return len(rounds(system)) > 0 }) {
 			continue
 		}
 		line := []string{m.Name}
 		if m.Unit != "" && !strings.Contains(m.Name, "/s") {
 			line[0] += ", " + m.Unit
 		}
-		for _, c := range columns {
-			line = append(line, formatSummary(r.Summary(c.workload, c.system, m.Name)))
+		for _, system := range systems {
+			line = append(line, formatSummary(r.Summary(name, system, m.Name)))
 		}
-		for _, pair := range ratios {
-			line = append(line, formatSummary(measure.Ratio(rounds(pair[0]), rounds(pair[1]))))
+		for _, other := range others {
+			line = append(line, formatSummary(measure.Ratio(rounds(palisade), rounds(other))))
 		}
 		t.row(line...)
 	}

@@ -74,42 +74,6 @@ func poolsExcept(c driver.Cluster, member int) []driver.Pool {
 	return slices.Delete(slices.Clone(c.Pools()), member, member+1)
 }
 
-const restartWorkers = 16
-
-// rollingRestart restarts each member gracefully while the other pools are under load.
-func rollingRestart() Workload {
-	const name = "rolling"
-	return Workload{
-		Name:        name,
-		Description: fmt.Sprintf("longest pause of any of %d workers during a rolling restart", restartWorkers),
-		Long:        true,
-		Systems:     []string{"palisade", "clients"},
-		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			cluster, ok := t.Cluster.(driver.Stopper)
-			if !ok {
-				return nil, &UnsupportedError{"measured only for Palisade"}
-			}
-			plan := loadgen.Plan{Workers: restartWorkers, Keys: loadgen.Own, Prefix: t.key(name), Duration: t.FailoverDuration / 2}
-			var longest time.Duration
-			for member := range t.Cluster.PIDs() {
-				start := time.Now()
-				_, result, err := runAndKill(ctx, t.KillAfter, poolsExcept(t.Cluster, member), plan, func() error {
-					err := errors.Join(cluster.Stop(member), cluster.RestartMember(ctx, member))
-					if err == nil && time.Since(start) > plan.Duration {
-						err = errors.New("the load ended before the restart")
-					}
-					return err
-				})
-				if err != nil {
-					return nil, err
-				}
-				longest = max(longest, result.LongestPause)
-			}
-			return Values{LongestPause.Name: Milliseconds(longest)}, nil
-		},
-	}
-}
-
 // runAndKill runs a plan and calls kill after delay. It returns the time of the
 // kill.
 func runAndKill(ctx context.Context, delay time.Duration, pools []driver.Pool, plan loadgen.Plan, kill func() error) (loadgen.Instant, loadgen.Result, error) {

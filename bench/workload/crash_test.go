@@ -93,7 +93,7 @@ func TestHolderCrash_EarlyGrantFails(t *testing.T) {
 
 func TestMeasure_Unsupported(t *testing.T) {
 	c := newFakeCluster(nil)
-	for _, name := range []string{"leader", "holder", "leases", "renewing"} {
+	for _, name := range []string{"leader", "holder", "leases"} {
 		_, err := find(t, name).Measure(t.Context(), Trial{Cluster: c})
 		var unsupported *UnsupportedError
 		require.True(t, errors.As(err, &unsupported), name)

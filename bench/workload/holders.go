@@ -34,22 +34,14 @@ func holderWorkloads() []Workload {
 	const (
 		cost     = "cost of clients that hold one lease each"
 		faults   = "leases that 4,000 clients keep through a leader's crash and a rolling restart"
-		limit    = "cost of 1,000 clients, of which each member accepts at most 600"
 		overload = "500 clients hold one lease each, and request twice the peak rate"
 	)
-	limited := withHolders("limited", limit, 1000, (*holders).measureCost)
-	limited.MaxConnections = 1200 // a tenant may have half
-	slowDisk := withHolders("overload-disk", overload, 500, (*holders).measureOverload)
-	slowDisk.Systems = []string{"clients"}
-	slowDisk.LogBandwidth = 128 << 10
 	return []Workload{
 		withHolders("holders-250", cost, 250, (*holders).measureCost),
 		withHolders("holders-1000", cost, 1000, (*holders).measureCost),
 		withHolders("holders-4000", cost, 4000, (*holders).measureCost),
 		withHolders("reconnect", faults, 4000, (*holders).restartMembers),
-		limited,
 		withHolders("overload-cpu", overload, 500, (*holders).measureCPUOverload),
-		slowDisk,
 	}
 }
 

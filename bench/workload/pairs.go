@@ -48,9 +48,6 @@ func pairs(k pattern, workers int) Workload {
 
 func measurePairs(ctx context.Context, pools []driver.Pool, plan loadgen.Plan) (Values, error) {
 	result, err := Run(ctx, pools, plan)
-	if errors.Is(err, errors.ErrUnsupported) {
-		return nil, &UnsupportedError{"the driver does not have this kind of lock"}
-	}
 	for retry := 0; err == nil && result.Pairs == 0 && retry < slowRetries; retry++ {
 		plan.Duration *= slowFactor
 		result, err = Run(ctx, pools, plan)
@@ -91,28 +88,6 @@ func withAsyncRelease(workers int) Workload {
 	w := likeOwn("async", "with ReleaseAsync", workers, loadgen.Plan{Async: true})
 	w.Systems = membersAndClients
 	return w
-}
-
-// onLeader is like own-1, but uses only the leader's pool. This is the best case for
-// a member, and therefore the strictest comparison for a client.
-func onLeader() Workload {
-	const name = "on-leader"
-	return Workload{
-		Name:        name,
-		Description: "1 worker that runs on or connects to the leader",
-		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			cluster, ok := t.Cluster.(driver.LeaderKiller)
-			if !ok {
-				return nil, &UnsupportedError{"not replicated"}
-			}
-			plan := loadgen.Plan{Workers: 1, Keys: loadgen.Own, Prefix: t.key(name), Warmup: t.Warmup, Duration: t.Duration}
-			leader, err := cluster.Leader(ctx, plan.Prefix) // groups with the same replicas have the same leader
-			if err != nil {
-				return nil, err
-			}
-			return measurePairs(ctx, t.Cluster.Pools()[leader:leader+1], plan)
-		},
-	}
 }
 
 func plural(n int, noun string) string {

@@ -64,15 +64,13 @@ const (
 	leaseHolders = 6
 	// leaseTTL lets them keep their leases while all members restart.
 	leaseTTL = time.Minute
-	// fewLeases is the number of leases in the renewing workload.
-	fewLeases = 3000
 )
 
-// capacity returns a workload on a cluster with leaseHolders client processes.
-func capacity(name, description string, measure func(*leaseRun, context.Context, Trial) error) Workload {
+// leases measures memory use, restart time and renewal traffic with many leases. It fails if one is lost.
+func leases() Workload {
 	return Workload{
-		Name:            name,
-		Description:     description,
+		Name:            "leases",
+		Description:     "many leases held by six client processes",
 		ClientProcesses: leaseHolders,
 		Exclusive:       true,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
@@ -81,19 +79,9 @@ func capacity(name, description string, measure func(*leaseRun, context.Context,
 				return nil, &UnsupportedError{"capacity statistics not supported"}
 			}
 			r := &leaseRun{cluster: c, values: Values{}}
-			return r.values, measure(r, ctx, t)
+			return r.values, r.measure(ctx, t)
 		},
 	}
-}
-
-// leases measures memory use, restart time and renewal traffic with many leases. It fails if one is lost.
-func leases() Workload {
-	return capacity("leases", "many leases held by six client processes", (*leaseRun).measureMany)
-}
-
-// renewing measures renewal traffic with few leases, for comparison with the leases workload.
-func renewing() Workload {
-	return capacity("renewing", "3,000 leases held by six client processes", (*leaseRun).measureFew)
 }
 
 // leaseRun holds the state of a capacity workload.
@@ -103,14 +91,7 @@ type leaseRun struct {
 	values  Values
 }
 
-func (r *leaseRun) measureFew(ctx context.Context, t Trial) error {
-	if err := r.fill(ctx, fewLeases); err != nil {
-		return err
-	}
-	return r.measureRenewals(ctx, t.Idle)
-}
-
-func (r *leaseRun) measureMany(ctx context.Context, t Trial) error {
+func (r *leaseRun) measure(ctx context.Context, t Trial) error {
 	if err := r.measureMemory(ctx, t.Leases); err != nil {
 		return err
 	}

@@ -57,11 +57,3 @@ func TestLeases_LossFails(t *testing.T) {
 	_, err := find(t, "leases").Measure(t.Context(), Trial{Cluster: &fakeLoader{lostInRestart: 1}, Leases: 300})
 	require.ErrorContains(t, err, "member 3 has 299 leases")
 }
-
-func TestRenewing(t *testing.T) {
-	l := &fakeLoader{}
-	v, err := find(t, "renewing").Measure(t.Context(), Trial{Cluster: l, Leases: 1_000_000, Idle: time.Millisecond})
-	require.NoError(t, err)
-	require.Positive(t, v[Renewals.Name])
-	require.EqualValues(t, fewLeases, l.leases.Load())
-}

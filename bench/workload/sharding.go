@@ -4,10 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/bench/driver"
@@ -173,87 +170,5 @@ func delayed(where delayWorkers, groups int) Workload {
 			v.setTime(ReleaseP50, result.Release.Quantile(0.5))
 			return v, nil
 		},
-	}
-}
-
-const (
-	saturatedWorkers = 256
-	busyLoopsPerCore = 2
-)
-
-// saturated counts the elections in a healthy cluster whose members have to compete for the CPU.
-// Each is a false alarm of the failure detection.
-func saturated() Workload {
-	const name = "saturated"
-	return Workload{
-		Name:        name,
-		Description: fmt.Sprintf("elections without faults, with %d workers and %d busy threads per core", saturatedWorkers, busyLoopsPerCore),
-		Systems:     membersOnly,
-		Exclusive:   true,
-		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			c, ok := t.Cluster.(driver.Counter)
-			if !ok {
-				return nil, errNoMembers
-			}
-			before, err := c.Counters(ctx) // Open has waited for the leaders to settle
-			if err != nil {
-				return nil, err
-			}
-			plan := loadgen.Plan{Workers: saturatedWorkers, Prefix: t.key(name), Duration: t.Saturate, IgnoreErrors: true}
-			stop := startBusyLoops(busyLoopsPerCore * runtime.NumCPU())
-			result, err := Run(ctx, t.Cluster.Pools(), plan)
-			stop()
-			if err != nil {
-				return nil, err
-			}
-			after, err := c.Counters(ctx)
-			if err != nil {
-				return nil, err
-			}
-			v, err := valuesOf(result, plan.Keys)
-			if err != nil {
-				return nil, err
-			}
-			v.set(Elections, float64(sumOfTerms(after)-sumOfTerms(before)))
-			v.set(FailedPairs, float64(result.Failures))
-			v.setTime(LongestPause, result.LongestPause)
-			v.set(LoadTime, t.Saturate.Seconds())
-			return v, nil
-		},
-	}
-}
-
-// sumOfTerms adds up the highest term that any member knows for each group. Every election
-// raises it, including a leadership transfer and one that the same leader wins again.
-func sumOfTerms(members []driver.Counters) uint64 {
-	highest := map[int]uint64{}
-	for _, m := range members {
-		for group, term := range m.Terms {
-			highest[group] = max(highest[group], term)
-		}
-	}
-	var sum uint64
-	for _, term := range highest {
-		sum += term
-	}
-	return sum
-}
-
-// startBusyLoops keeps n threads of this process runnable until stop is called.
-func startBusyLoops(n int) (stop func()) {
-	procs := runtime.GOMAXPROCS(0)
-	runtime.GOMAXPROCS(procs + n)
-	var stopped atomic.Bool
-	var wg sync.WaitGroup
-	for range n {
-		wg.Go(func() {
-			for !stopped.Load() {
-			}
-		})
-	}
-	return func() {
-		stopped.Store(true)
-		wg.Wait()
-		runtime.GOMAXPROCS(procs)
 	}
 }

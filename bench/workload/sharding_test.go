@@ -88,20 +88,6 @@ func TestDelayed_PoolsAndKeys(t *testing.T) {
 	}
 }
 
-func TestSaturated_CountsEachNewTermOnce(t *testing.T) {
-	c := newFakeSharded(func(pool int, _ loadgen.Plan, members []driver.Counters) {
-		// Group 1 has had two elections and group 2 one. No member has seen them all.
-		members[pool].Terms = [][]uint64{{7, 2}, {6, 3}, {5, 3}}[pool]
-	})
-	for i := range c.counters {
-		c.counters[i].Terms = []uint64{5, 2}
-	}
-	v, err := find(t, "saturated").Measure(t.Context(), Trial{Cluster: c, Saturate: time.Hour})
-	require.NoError(t, err)
-	require.EqualValues(t, 3, v[Elections.Name])
-	require.Equal(t, time.Hour, c.pools[0].plans[0].Duration)
-}
-
 func TestComparisons_HaveOneKindOfTurn(t *testing.T) {
 	for _, w := range All() {
 		if w.Comparison != "" {

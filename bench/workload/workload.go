@@ -27,13 +27,12 @@ type Workload struct {
 	Workers int
 	// Groups is the number of Raft groups. Zero selects the system's default.
 	Groups int
-	// Members, Clients and ClientProcesses size the cluster; see driver.Config.
-	Members, Clients, ClientProcesses int
-	// TLS, Delay, SyncTime, LogBandwidth and MaxConnections set those fields of driver.Config.
+	// Members and ClientProcesses size the cluster; see driver.Config.
+	Members, ClientProcesses int
+	// TLS, Delay, SyncTime and LogBandwidth set those fields of driver.Config.
 	TLS             bool
 	Delay, SyncTime time.Duration
 	LogBandwidth    int
-	MaxConnections  int
 	// Long workloads need seconds for a turn, so they run in fewer rounds.
 	Long bool
 	// Exclusive workloads run once, on a new cluster, while no other cluster is open.
@@ -46,8 +45,8 @@ type Workload struct {
 // Config returns the configuration of the workload's cluster, without a directory.
 func (w Workload) Config() driver.Config {
 	return driver.Config{
-		Groups: w.Groups, Members: w.Members, Clients: w.Clients, ClientProcesses: w.ClientProcesses,
-		TLS: w.TLS, Delay: w.Delay, SyncTime: w.SyncTime, LogBandwidth: w.LogBandwidth, MaxConnections: w.MaxConnections,
+		Groups: w.Groups, Members: w.Members, ClientProcesses: w.ClientProcesses,
+		TLS: w.TLS, Delay: w.Delay, SyncTime: w.SyncTime, LogBandwidth: w.LogBandwidth,
 	}
 }
 
@@ -76,8 +75,6 @@ type Trial struct {
 	// KillAfter is how long the crash workloads run before killing a process.
 	// FailoverDuration is the longest duration of the leader workload.
 	KillAfter, FailoverDuration time.Duration
-	// Saturate is the duration of the saturated workload.
-	Saturate time.Duration
 	// Flood is the measurement time of a turn of the noisy workloads.
 	Flood time.Duration
 	// Settle is the delay before measuring an idle cluster or a fixed load.
@@ -101,21 +98,18 @@ func (e *UnsupportedError) Error() string { return e.Reason }
 // All returns the workloads in run order.
 func All() []Workload {
 	return slices.Concat([]Workload{
-		pairs(ownKeys, 1), onLeader(), pairs(ownKeys, 16), pairs(ownKeys, 256),
+		pairs(ownKeys, 1), pairs(ownKeys, 16), pairs(ownKeys, 256),
 		pairs(oneKey, 16), pairs(manyKeys, 16),
 		withHold(16), withHold(256), withTLS(16), withTLS(256), withSlowSyncs(1), withSlowSyncs(16), withSlowSyncs(256),
 		withAsyncRelease(1), withAsyncRelease(16),
-		cached().comparedWith("own-1"), recall().comparedWith("own-1"),
-		holderCrash(), leaderCrash(), leaderFreeze(), rollingRestart(),
+		holderCrash(), leaderCrash(), leaderFreeze(),
 		bandwidth(1, false), bandwidth(3, false), bandwidth(3, true),
 		delayed(onLeaderOnly, 1), delayed(onLeaderOnly, delayGroups),
 		delayed(onFollowerOnly, 1), delayed(onFollowerOnly, delayGroups),
 		delayed(onEveryMember, 1), delayed(onEveryMember, delayGroups),
-		saturated(),
-		busy("busy-alone", 0), busy("busy-shared", 1),
 		idle(0), idle(32),
-		renewing(), leases(), listPages(), spares(),
-	}, holderWorkloads(), noisyWorkloads(), Scale())
+		leases(), listPages(), spares(),
+	}, holderWorkloads(), noisyWorkloads())
 }
 
 // Select returns the workloads in a comma-separated list, or all workloads if the
@@ -182,9 +176,7 @@ var (
 	ToNextGrant      = Metric{"to next grant", "ms", false}
 	ToNextGrantByTTL = Metric{"to next grant / TTL", "", false}
 	LongestPause     = Metric{"longest pause", "ms", false}
-	Elections        = Metric{"elections", "", false}
 	FailedPairs      = Metric{"failed pairs", "", false}
-	LoadTime         = Metric{"time under load", "s", true}
 
 	LogUse = Metric{"busiest log", "% of its bandwidth", false}
 	CPU    = Metric{"CPU", "% of a core", false}
@@ -214,13 +206,6 @@ var (
 	MemoryBefore = Metric{"largest RSS before the overload", "MiB", false}
 	PeakMemory   = Metric{"largest RSS", "MiB", false}
 
-	CommandsApplied = Metric{"commands applied/s", "1/s", false}
-	LeasesStored    = Metric{"leases stored", "", false}
-	LogBytes        = Metric{"log bytes/s", "1/s", false}
-	Connections     = Metric{"client connections", "", false}
-	Replicas        = Metric{"replicas", "", false}
-	Leaders         = Metric{"leaders", "", false}
-
 	SyncP50      = Metric{"fdatasync p50", "ms", false}
 	SyncP99      = Metric{"fdatasync p99", "ms", false}
 	RoundTripP50 = Metric{"round trip p50", "ms", false}
@@ -230,11 +215,10 @@ var (
 // Metrics lists all metrics in table order.
 var Metrics = []Metric{
 	PairsPerSecond, AcquireP50, AcquireP99, AcquireP999, ReleaseP50, ReleaseP99, ReleaseP999, MaxWorkerPairs, MinWorkerPairs,
-	ToNextGrant, ToNextGrantByTTL, LongestPause, Elections, FailedPairs, LoadTime, LogUse, CPU,
+	ToNextGrant, ToNextGrantByTTL, LongestPause, FailedPairs, LogUse, CPU,
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, Rebuild, LeasesKept,
 	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient, Memory, CPUByClients, MemoryByClients, GrowthByClients,
 	Syncs, Allocation, PeakRate, MemoryBefore, PeakMemory,
-	CommandsApplied, LeasesStored, LogBytes, Connections, Replicas, Leaders,
 	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,
 	LeasesLost, NewClient, FloodCompleted, FloodFailed,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99,

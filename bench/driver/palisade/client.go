@@ -1,12 +1,10 @@
 package palisade
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/bench/driver"
@@ -31,13 +29,9 @@ func (ClientDriver) Open(ctx context.Context, s driver.Config) (driver.Cluster, 
 	if err != nil {
 		return nil, err
 	}
-	c := &clientCluster{Stopper: members, Counter: members, members: members, logBytes: make([]atomic.Uint64, cmp.Or(s.Groups, member.DefaultGroups))}
-	var observers []coordinator.Observer
-	if s.Clients > 0 { // an observer would slow down the throughput workloads
-		observers = append(observers, c)
-	}
-	for range cmp.Or(s.Clients, driver.Members) {
-		client, err := connect(ctx, members.seeds(), members.clientTLS(), driver.TTL, observers...)
+	c := &clientCluster{Stopper: members, Counter: members, members: members}
+	for range driver.Members {
+		client, err := connect(ctx, members.seeds(), members.clientTLS(), driver.TTL)
 		if err == nil {
 			c.clients = append(c.clients, client)
 			c.pools = append(c.pools, newPool(client))
@@ -57,26 +51,11 @@ type clientCluster struct {
 	members *Cluster
 	clients []*coordinator.Coordinator
 	pools   []*loadgen.Pool
-	load    load
 	spares  int // opened so far
-
-	logBytes []atomic.Uint64 // by group, from 0
-}
-
-// Observe implements coordinator.Observer.
-func (c *clientCluster) Observe(e coordinator.Event) {
-	if e, ok := e.(*coordinator.CommitEvent); ok {
-		c.logBytes[e.Group-1].Add(uint64(e.Bytes))
-	}
 }
 
 // Pools implements driver.Cluster.
-func (c *clientCluster) Pools() []driver.Pool {
-	if len(c.members.clients) > 0 {
-		return c.members.Pools()
-	}
-	return driver.LocalPools(c.pools)
-}
+func (c *clientCluster) Pools() []driver.Pool { return driver.LocalPools(c.pools) }
 
 // PIDs implements driver.Cluster.
 func (c *clientCluster) PIDs() []int { return c.members.PIDs() }
@@ -122,23 +101,9 @@ func (c *clientCluster) OpenSpare(ctx context.Context) (loadgen.Locker, error) {
 	return &clientLocker{locker{node: spare}}, nil
 }
 
-// Stats implements driver.Connector. It fails if a lease from Fill was lost.
+// Stats implements driver.Connector.
 func (c *clientCluster) Stats(ctx context.Context) ([]driver.Stats, error) {
-	if err := c.load.err(); err != nil {
-		return nil, err
-	}
-	stats, err := c.members.Stats(ctx)
-	for i, s := range stats {
-		for _, group := range s.Groups {
-			stats[i].LogBytes += c.logBytes[group-1].Load()
-		}
-	}
-	return stats, err
-}
-
-// Fill implements driver.Connector.
-func (c *clientCluster) Fill(ctx context.Context, pool int, l driver.Load) error {
-	return c.load.fill(ctx, c.clients[pool], l)
+	return c.members.Stats(ctx)
 }
 
 // Hold implements driver.HolderStarter.
@@ -160,10 +125,9 @@ func dial(ctx context.Context, seeds string, tls transport.TLS, ttl time.Duratio
 	return &clientLocker{locker{node: client}}, nil
 }
 
-func connect(ctx context.Context, seeds string, tls transport.TLS, ttl time.Duration, observers ...coordinator.Observer) (*coordinator.Coordinator, error) {
+func connect(ctx context.Context, seeds string, tls transport.TLS, ttl time.Duration) (*coordinator.Coordinator, error) {
 	return coordinator.Connect(ctx, coordinator.ClientConfig{
 		Cluster: clusterName, Seeds: strings.Split(seeds, ","), TLS: tls, TTL: ttl, Logger: slog.New(slog.DiscardHandler),
-		Observers: observers,
 	})
 }
 

@@ -31,10 +31,9 @@ type Cluster struct {
 	nodes   []*process.Process
 	clients []*process.Process // see driver.Config.ClientProcesses
 
-	logBandwidth   int
-	syncTime       time.Duration
-	maxConnections int
-	tags           []string // result of Tags, once known
+	logBandwidth int
+	syncTime     time.Duration
+	tags         []string // result of Tags, once known
 
 	proxies []func() // stop functions; nil unless Config.Delay is set
 }
@@ -118,7 +117,6 @@ func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 	}
 	c := &Cluster{spawn: spawner(s.Program), dir: s.Dir, groups: s.Groups, ports: ports, nodes: make([]*process.Process, members)}
 	c.logBandwidth, c.syncTime = s.LogBandwidth, s.SyncTime
-	c.maxConnections = s.MaxConnections
 	if s.TLS {
 		c.certs = filepath.Join(s.Dir, "certs")
 		request := certs.Request{Cluster: clusterName, Member: true, Clients: []string{clientName, floodName}}
@@ -161,7 +159,7 @@ func (c *Cluster) startClient(ctx context.Context) error {
 		return err
 	}
 	c.clients = append(c.clients, proc)
-	return proc.Call(ctx, "Connect", ConnectArgs{Seeds: c.seeds(), Certs: c.certs}, &process.Empty{})
+	return proc.Call(ctx, "Connect", c.seeds(), &process.Empty{})
 }
 
 func nodeName(i int) string { return fmt.Sprint("node", i+1) }
@@ -186,7 +184,7 @@ func (c *Cluster) start(ctx context.Context, i int) error {
 func (c *Cluster) openArgs(i int, listen string) OpenArgs {
 	args := OpenArgs{
 		Dir: filepath.Join(c.dir, nodeName(i)), NodeID: nodeNumber(i), Peers: map[number]string{}, Listen: listen,
-		Groups: c.groups, Certs: c.certs, LogBandwidth: c.logBandwidth, SyncTime: c.syncTime, MaxConnections: c.maxConnections,
+		Groups: c.groups, Certs: c.certs, LogBandwidth: c.logBandwidth, SyncTime: c.syncTime,
 	}
 	for j := range c.nodes {
 		args.Peers[nodeNumber(j)] = c.ports.Address(j)
@@ -202,12 +200,8 @@ func nodeNumber(i int) number { return number(i + 1) }
 
 // Pools implements driver.Cluster.
 func (c *Cluster) Pools() []driver.Pool {
-	processes := c.nodes
-	if len(c.clients) > 0 {
-		processes = c.clients
-	}
 	var pools []driver.Pool
-	for _, p := range processes {
+	for _, p := range c.nodes {
 		pools = append(pools, p.Pool())
 	}
 	return pools

@@ -20,9 +20,6 @@ func (n *Node) Counters(_ process.Empty, c *driver.Counters) error {
 	c.Allocated = memory.TotalAlloc
 	c.Syncs = n.throttle.syncs.Load()
 	c.LogBusy = n.throttle.busy()
-	for _, g := range n.node.Status().Groups {
-		c.Terms = append(c.Terms, g.Term)
-	}
 	return nil
 }
 

@@ -48,16 +48,15 @@ type number = uint64
 
 // OpenArgs configures a node. PreviousDriver sends it to earlier builds, so its fields keep their names and types.
 type OpenArgs struct {
-	Dir            string
-	NodeID         number
-	Peers          map[number]string // the addresses at which the members listen
-	Listen         string
-	Advertise      string // set only with proxies
-	Groups         int    // 0 selects the default
-	Certs          string // directory of the certificates, or empty for no TLS
-	LogBandwidth   int    // see driver.Config
-	SyncTime       time.Duration
-	MaxConnections int
+	Dir          string
+	NodeID       number
+	Peers        map[number]string // the addresses at which the members listen
+	Listen       string
+	Advertise    string // set only with proxies
+	Groups       int    // 0 selects the default
+	Certs        string // directory of the certificates, or empty for no TLS
+	LogBandwidth int    // see driver.Config
+	SyncTime     time.Duration
 }
 
 func tlsFiles(dir string, id transport.Identity) transport.TLS {
@@ -69,19 +68,18 @@ func tlsFiles(dir string, id transport.Identity) transport.TLS {
 
 func (s OpenArgs) config() member.Config {
 	return member.Config{
-		Dir:          s.Dir,
-		Cluster:      clusterName,
-		Name:         fmt.Sprint(s.NodeID),
-		Storage:      member.Persistent,
-		Seeds:        slices.Collect(maps.Values(s.Peers)),
-		Size:         len(s.Peers),
-		Listen:       s.Listen,
-		Advertise:    s.Advertise,
-		Groups:       s.Groups,
-		Replicas:     driver.Replicas,
-		ClientLimits: member.ClientLimits{MaxConnections: s.MaxConnections},
-		TLS:          tlsFiles(s.Certs, transport.Identity{Member: true}),
-		Logger:       slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
+		Dir:       s.Dir,
+		Cluster:   clusterName,
+		Name:      fmt.Sprint(s.NodeID),
+		Storage:   member.Persistent,
+		Seeds:     slices.Collect(maps.Values(s.Peers)),
+		Size:      len(s.Peers),
+		Listen:    s.Listen,
+		Advertise: s.Advertise,
+		Groups:    s.Groups,
+		Replicas:  driver.Replicas,
+		TLS:       tlsFiles(s.Certs, transport.Identity{Member: true}),
+		Logger:    slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
 	}
 }
 
@@ -97,14 +95,11 @@ func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
 	return nil
 }
 
-// ConnectArgs configures a client.
-type ConnectArgs struct{ Seeds, Certs string }
-
-// Connect takes the place of Open in a client process.
-func (n *Node) Connect(s ConnectArgs, _ *process.Empty) (err error) {
+// Connect takes the place of Open in a client process. seeds is a comma-separated list.
+func (n *Node) Connect(seeds string, _ *process.Empty) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	n.node, err = connect(ctx, s.Seeds, tlsFiles(s.Certs, transport.Identity{Client: floodName}), driver.TTL)
+	n.node, err = connect(ctx, seeds, transport.Insecure, driver.TTL)
 	if err != nil {
 		return err
 	}
@@ -197,7 +192,11 @@ type releaser interface {
 
 func (l *locker) Acquire(ctx context.Context, keys []string) error {
 	if len(keys) == 1 {
-		return l.acquire(ctx, keys[0])
+		lease, err := l.node.Acquire(ctx, keys[0])
+		if err == nil {
+			l.lease = lease
+		}
+		return err
 	}
 	leases, err := l.node.AcquireAll(ctx, keys)
 	if err != nil {
@@ -205,18 +204,6 @@ func (l *locker) Acquire(ctx context.Context, keys []string) error {
 	}
 	l.lease = leases
 	return nil
-}
-
-func (l *locker) AcquireCached(ctx context.Context, key string) error {
-	return l.acquire(ctx, key, coordinator.WithCache(5*time.Second))
-}
-
-func (l *locker) acquire(ctx context.Context, key string, opts ...coordinator.AcquireOption) error {
-	lease, err := l.node.Acquire(ctx, key, opts...)
-	if err == nil {
-		l.lease = lease
-	}
-	return err
 }
 
 func (l *locker) Release(ctx context.Context) error {
@@ -296,22 +283,8 @@ func (n *Node) Stats(_ process.Empty, w *driver.Stats) error {
 	runtime.ReadMemStats(&stats)
 	w.Heap, w.Stacks = stats.HeapAlloc, stats.StackInuse
 	w.Leases = n.countLeases()
-	s := n.node.Status()
-	w.Batches = s.Batches
-	if s.NodeID == 0 {
-		return n.load.err()
-	}
-	w.Clients = s.Member.Clients
-	for _, g := range s.Groups {
-		if g.Hosted {
-			w.Groups = append(w.Groups, g.Group)
-			w.Applied += g.AppliedIndex
-		}
-		if g.Leader == s.NodeID {
-			w.Leaders++
-		}
-	}
-	return nil
+	w.Batches = n.node.Status().Batches
+	return n.load.err()
 }
 
 // countLeases returns the number of leases in the local replicas.
