@@ -11,14 +11,12 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/palisade-go/palisade/bench/report"
 )
 
 // recordEnvironment adds the machine, revision and settings to the results.
 func (r *run) recordEnvironment(start time.Time) {
 	r.results.Start = start.UTC().Truncate(time.Second)
-	r.results.Machine = report.Machine{
+	r.results.Machine = Machine{
 		Processor:   field("/proc/cpuinfo", "model name"),
 		Cores:       runtime.NumCPU(),
 		MemoryBytes: totalMemory(),

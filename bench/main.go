@@ -26,47 +26,21 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/palisade-go/palisade/bench/baseline"
 	"github.com/palisade-go/palisade/bench/driver"
-	"github.com/palisade-go/palisade/bench/driver/etcd"
-	"github.com/palisade-go/palisade/bench/driver/flood"
-	"github.com/palisade-go/palisade/bench/driver/floor"
-	"github.com/palisade-go/palisade/bench/driver/holder"
-	"github.com/palisade-go/palisade/bench/driver/palisade"
-	"github.com/palisade-go/palisade/bench/driver/postgres"
-	"github.com/palisade-go/palisade/bench/driver/redis"
-	"github.com/palisade-go/palisade/bench/driver/zookeeper"
 	"github.com/palisade-go/palisade/bench/process"
-	"github.com/palisade-go/palisade/bench/workload"
+	"github.com/palisade-go/palisade/bench/suite"
 )
 
 // allDrivers returns the systems that "-peers all" selects.
 func allDrivers() []driver.Driver {
 	return []driver.Driver{
-		palisade.Driver{}, palisade.ClientDriver{}, palisade.GroupsDriver{Groups: 1}, palisade.GroupsDriver{Groups: 8},
-		etcd.Driver{}, zookeeper.Driver{}, redis.Driver{}, postgres.Driver{},
-	}
-}
-
-// roles returns the services that this program can run as a child process.
-func roles() map[string]func() process.Service {
-	return map[string]func() process.Service{
-		palisade.Role: palisade.NewNode,
-		floor.Role:    floor.NewNode,
-		etcd.Role:     etcd.NewServer,
-		flood.Role: func() process.Service {
-			return flood.NewService(map[string]flood.Dialer{"clients": palisade.DialFlood, "etcd": etcd.DialFlood})
-		},
-		holder.Role: func() process.Service {
-			return holder.NewClient(map[string]holder.Dialer{
-				"clients": palisade.Dial, "etcd": etcd.Dial, "zookeeper": zookeeper.Dial, "redis": redis.Dial, "postgres": postgres.Dial,
-			})
-		},
+		driver.Palisade{}, driver.PalisadeClients{}, driver.PalisadeGroups{Groups: 1}, driver.PalisadeGroups{Groups: 8},
+		driver.Etcd{}, driver.ZooKeeper{}, driver.Redis{}, driver.Postgres{},
 	}
 }
 
 func main() {
-	if status, isChild := process.Serve(roles()); isChild {
+	if status, isChild := process.Serve(driver.Roles()); isChild {
 		os.Exit(status)
 	}
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -87,12 +61,12 @@ const (
 // settings holds the parsed flags.
 type settings struct {
 	systems    []driver.Driver
-	workloads  []workload.Workload
-	baselines  []baseline.System
+	workloads  []suite.Workload
+	baselines  []suite.Baseline
 	rounds     int
 	longRounds int
 	seed       uint64
-	trial      workload.Trial
+	trial      suite.Trial
 	dir        string
 	out        string
 	profiles   string
@@ -159,13 +133,13 @@ func parse(args []string) (settings, error) {
 		s.seed = rand.Uint64()
 	}
 	var err error
-	if s.workloads, err = workload.Select(only); err != nil {
+	if s.workloads, err = suite.Select(only); err != nil {
 		return s, err
 	}
 	err = s.selectSystems(systems)
 	if err == nil && previous != "" {
 		previous, err = filepath.Abs(previous)
-		s.systems = append(s.systems, palisade.PreviousDriver{Program: previous})
+		s.systems = append(s.systems, driver.PalisadePrevious{Program: previous})
 	}
 	return s, err
 }
@@ -186,7 +160,7 @@ func systemNames() []string {
 	for _, p := range allDrivers() {
 		names = append(names, p.Name())
 	}
-	for _, b := range baseline.Systems() {
+	for _, b := range suite.Baselines() {
 		names = append(names, b.Name())
 	}
 	return names
@@ -194,7 +168,7 @@ func systemNames() []string {
 
 // selectSystems sets the systems and baselines from the -peers flag.
 func (s *settings) selectSystems(list string) error {
-	systems, baselines := allDrivers(), baseline.Systems()
+	systems, baselines := allDrivers(), suite.Baselines()
 	if list == "all" {
 		s.systems, s.baselines = systems, baselines
 		return nil
@@ -205,7 +179,7 @@ func (s *settings) selectSystems(list string) error {
 		groups, _ := strconv.Atoi(count) // 0 if invalid
 		switch {
 		case isGroups && groups > 0:
-			s.systems = append(s.systems, palisade.GroupsDriver{Groups: groups})
+			s.systems = append(s.systems, driver.PalisadeGroups{Groups: groups})
 		case i < 0:
 			return fmt.Errorf("unknown system %q (available: %s)", name, strings.Join(systemNames(), " "))
 		case i < len(systems):

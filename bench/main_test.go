@@ -13,13 +13,13 @@ import (
 
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/process"
-	"github.com/palisade-go/palisade/bench/report"
-	"github.com/palisade-go/palisade/bench/workload"
+
+	"github.com/palisade-go/palisade/bench/suite"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 func TestMain(m *testing.M) {
-	if status, isChild := process.Serve(roles()); isChild {
+	if status, isChild := process.Serve(driver.Roles()); isChild {
 		os.Exit(status)
 	}
 	goleak.VerifyTestMain(m)
@@ -98,33 +98,33 @@ func TestBench_Smoke(t *testing.T) {
 	})
 	require.NoError(t, err)
 
-	var results report.Results
+	var results Results
 	text, err := os.ReadFile(filepath.Join(out, "results.json"))
 	require.NoError(t, err)
 	require.NoError(t, json.Unmarshal(text, &results))
 	for _, c := range []struct {
 		workload, system string
-		metric           workload.Metric
+		metric           suite.Metric
 	}{
-		{"baseline", "machine", workload.SyncP50},
-		{"baseline", "machine", workload.RoundTripP50},
-		{"own-1", "floor", workload.AcquireP50},
-		{"own-1", "palisade", workload.AcquireP50},
-		{"own-1", "palisade", workload.ReleaseP50},
-		{"own-16", "palisade", workload.PairsPerSecond},
-		{"one-16", "palisade", workload.PairsPerSecond},
-		{"one-16", "palisade", workload.MaxWorkerPairs},
-		{"many-16", "palisade", workload.PairsPerSecond},
-		{"leases", "palisade", workload.Startup},
-		{"list", "palisade", workload.FirstPageRestart},
-		{"list", "palisade", workload.PageClientP50},
-		{"leases", "palisade", workload.LeasesKept},
+		{"baseline", "machine", suite.SyncP50},
+		{"baseline", "machine", suite.RoundTripP50},
+		{"own-1", "floor", suite.AcquireP50},
+		{"own-1", "palisade", suite.AcquireP50},
+		{"own-1", "palisade", suite.ReleaseP50},
+		{"own-16", "palisade", suite.PairsPerSecond},
+		{"one-16", "palisade", suite.PairsPerSecond},
+		{"one-16", "palisade", suite.MaxWorkerPairs},
+		{"many-16", "palisade", suite.PairsPerSecond},
+		{"leases", "palisade", suite.Startup},
+		{"list", "palisade", suite.FirstPageRestart},
+		{"list", "palisade", suite.PageClientP50},
+		{"leases", "palisade", suite.LeasesKept},
 	} {
 		s := results.Summary(c.workload, c.system, c.metric.Name)
 		require.Equal(t, 1, s.Rounds, "%s of %s, %s", c.metric.Name, c.system, c.workload)
 		require.Positive(t, s.Median, "%s of %s, %s", c.metric.Name, c.system, c.workload)
 	}
-	require.Equal(t, 1, results.Summary("idle", "palisade", workload.CPU.Name).Rounds)
+	require.Equal(t, 1, results.Summary("idle", "palisade", suite.CPU.Name).Rounds)
 	require.False(t, results.Failed())
 	require.NotEmpty(t, results.Verdicts)
 	require.NotZero(t, results.Machine.Cores)
@@ -167,15 +167,15 @@ func TestBench_Sharding(t *testing.T) {
 	require.NoError(t, bench(t.Context(), []string{
 		"-peers", "palisade", "-only", "disk-1,async-1,bandwidth-3-tags,delay-leader-8", "-rounds", "1", "-dir", diskDir(t), "-out", out,
 	}))
-	var results report.Results
+	var results Results
 	text, err := os.ReadFile(filepath.Join(out, "results.json"))
 	require.NoError(t, err)
 	require.NoError(t, json.Unmarshal(text, &results))
-	median := func(name string, m workload.Metric) float64 { return results.Summary(name, "palisade", m.Name).Median }
-	require.GreaterOrEqual(t, median("disk-1", workload.AcquireP50), 2.0, "one sync")
-	require.Positive(t, median("async-1", workload.PairsPerSecond))
-	require.Positive(t, median("bandwidth-3-tags", workload.LogUse))
-	require.GreaterOrEqual(t, median("delay-leader-8", workload.AcquireP50), 30.0, "one round trip")
+	median := func(name string, m suite.Metric) float64 { return results.Summary(name, "palisade", m.Name).Median }
+	require.GreaterOrEqual(t, median("disk-1", suite.AcquireP50), 2.0, "one sync")
+	require.Positive(t, median("async-1", suite.PairsPerSecond))
+	require.Positive(t, median("bandwidth-3-tags", suite.LogUse))
+	require.GreaterOrEqual(t, median("delay-leader-8", suite.AcquireP50), 30.0, "one round trip")
 }
 
 // TestBench_Noisy checks that each flood reaches real members. The shortest TTL depends on real

@@ -12,10 +12,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/palisade-go/palisade/bench/baseline"
 	"github.com/palisade-go/palisade/bench/driver"
-	"github.com/palisade-go/palisade/bench/report"
-	"github.com/palisade-go/palisade/bench/workload"
+	"github.com/palisade-go/palisade/bench/suite"
 )
 
 // run holds the state of one benchmark invocation.
@@ -24,7 +22,7 @@ type run struct {
 	stdout  io.Writer
 	base    string     // parent of the cluster directories
 	order   *rand.Rand // decides the order of the turns
-	results report.Results
+	results Results
 
 	clusters     map[clusterKey]*openCluster
 	failedToOpen map[clusterKey]bool
@@ -82,7 +80,7 @@ func (r *run) installed() []driver.Driver {
 	r.results.Systems = map[string]string{}
 	for _, p := range r.systems {
 		if reason := p.Missing(); reason != "" {
-			r.skip(report.Skip{System: p.Name(), Reason: reason})
+			r.skip(Skip{System: p.Name(), Reason: reason})
 			continue
 		}
 		r.results.Systems[p.Name()] = p.Version()
@@ -92,7 +90,7 @@ func (r *run) installed() []driver.Driver {
 }
 
 // skip records a missing measurement, ignoring duplicates.
-func (r *run) skip(g report.Skip) {
+func (r *run) skip(g Skip) {
 	for _, known := range r.results.Skips {
 		if known == g {
 			return
@@ -106,20 +104,20 @@ func (r *run) skip(g report.Skip) {
 	r.logf("%-9s %-12s %s: %s", g.System, g.Workload, verb, g.Reason)
 }
 
-func (r *run) sample(name, system string, round int, v workload.Values) {
-	r.results.Samples = append(r.results.Samples, report.Sample{Workload: name, System: system, Round: round, Values: v})
+func (r *run) sample(name, system string, round int, v suite.Values) {
+	r.results.Samples = append(r.results.Samples, Sample{Workload: name, System: system, Round: round, Values: v})
 }
 
 // logMedians prints the medians of one workload and system, if it has samples.
 func (r *run) logMedians(name, system string) {
-	medians := workload.Values{}
-	for _, m := range workload.Metrics {
+	medians := suite.Values{}
+	for _, m := range suite.Metrics {
 		if s := r.results.Summary(name, system, m.Name); s.Rounds > 0 {
 			medians[m.Name] = s.Median
 		}
 	}
 	if len(medians) > 0 {
-		r.logf("%-9s %-12s %s", system, name, report.Line(medians))
+		r.logf("%-9s %-12s %s", system, name, formatValues(medians))
 	}
 }
 
@@ -130,17 +128,17 @@ func (r *run) measureMachine() error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	values, err := baseline.Disk(dir, r.trial)
+	values, err := suite.MeasureDisk(dir, r.trial)
 	if err != nil {
 		return fmt.Errorf("measure the disk: %w", err)
 	}
-	loopback, err := baseline.Loopback(r.trial)
+	loopback, err := suite.MeasureLoopback(r.trial)
 	if err != nil {
 		return fmt.Errorf("measure the loopback interface: %w", err)
 	}
 	maps.Copy(values, loopback)
-	r.sample(baseline.Name, baseline.Machine, 1, values)
-	r.logMedians(baseline.Name, baseline.Machine)
+	r.sample(suite.MachineWorkload, suite.MachineSystem, 1, values)
+	r.logMedians(suite.MachineWorkload, suite.MachineSystem)
 	return nil
 }
 
@@ -162,7 +160,7 @@ func (r *run) publish() error {
 			return err
 		}
 	}
-	for _, c := range report.Charts {
+	for _, c := range Charts {
 		svg, err := r.results.RenderChart(c)
 		if err != nil {
 			return err

@@ -14,12 +14,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/bench/baseline"
 	"github.com/palisade-go/palisade/bench/driver"
-	"github.com/palisade-go/palisade/bench/driver/palisade"
 	"github.com/palisade-go/palisade/bench/loadgen"
-	"github.com/palisade-go/palisade/bench/report"
-	"github.com/palisade-go/palisade/bench/workload"
+	"github.com/palisade-go/palisade/bench/suite"
 )
 
 // fakeDriver opens clusters whose locks are no-ops.
@@ -71,12 +68,12 @@ func (nopLocker) Close() error                            { return nil }
 
 func newTestRun(t *testing.T, only string, systems ...driver.Driver) (*run, *bytes.Buffer) {
 	t.Helper()
-	selected, err := workload.Select(only)
+	selected, err := suite.Select(only)
 	require.NoError(t, err)
 	var stdout bytes.Buffer
 	r := newRun(settings{
 		systems: systems, workloads: selected, rounds: 1, longRounds: 1, dir: t.TempDir(), out: t.TempDir(),
-		trial: workload.Trial{Duration: 20 * time.Millisecond, Idle: time.Millisecond, Leases: 3},
+		trial: suite.Trial{Duration: 20 * time.Millisecond, Idle: time.Millisecond, Leases: 3},
 	}, &stdout)
 	r.base = t.TempDir()
 	return r, &stdout
@@ -100,7 +97,7 @@ func TestRun_SkipsMissingSystem(t *testing.T) {
 	missing := &fakeDriver{name: "gone", missing: "not installed (apt-get install gone)"}
 	r, stdout := newTestRun(t, "own-1", installed, missing)
 	require.Equal(t, []driver.Driver{installed}, r.installed())
-	require.Contains(t, r.results.Skips, report.Skip{System: "gone", Reason: "not installed (apt-get install gone)"})
+	require.Contains(t, r.results.Skips, Skip{System: "gone", Reason: "not installed (apt-get install gone)"})
 	require.Contains(t, stdout.String(), "apt-get install gone")
 	require.Equal(t, map[string]string{"installed": "1.0"}, r.results.Systems)
 	require.False(t, r.results.Failed())
@@ -120,8 +117,8 @@ func runComparisons(t *testing.T, r *run) {
 
 func TestRun_PlanComparisons(t *testing.T) {
 	r, _ := newTestRun(t, "own-1,one,hold-16,async-1,leader,idle-32,leases",
-		palisade.Driver{}, palisade.GroupsDriver{Groups: 1}, &fakeDriver{name: "plain"})
-	r.baselines = baseline.Systems()
+		driver.Palisade{}, driver.PalisadeGroups{Groups: 1}, &fakeDriver{name: "plain"})
+	r.baselines = suite.Baselines()
 	var got []string
 	for _, c := range r.planComparisons(r.systems) {
 		var names []string
@@ -139,14 +136,14 @@ func TestRun_PlanComparisons(t *testing.T) {
 		"leases:palisade",
 		"leases:plain",
 	}, got)
-	require.Equal(t, []report.Skip{{System: "plain", Workload: "idle-32", Reason: "not sharded"}}, r.results.Skips)
+	require.Equal(t, []Skip{{System: "plain", Workload: "idle-32", Reason: "not sharded"}}, r.results.Skips)
 }
 
 // constant returns a workload that calls observe in each turn.
-func constant(name string, observe func(workload.Trial)) workload.Workload {
-	return workload.Workload{Name: name, Measure: func(_ context.Context, t workload.Trial) (workload.Values, error) {
+func constant(name string, observe func(suite.Trial)) suite.Workload {
+	return suite.Workload{Name: name, Measure: func(_ context.Context, t suite.Trial) (suite.Values, error) {
 		observe(t)
-		return workload.Values{workload.PairsPerSecond.Name: 100}, nil
+		return suite.Values{suite.PairsPerSecond.Name: 100}, nil
 	}}
 }
 
@@ -156,7 +153,7 @@ func TestRun_TurnsInRandomOrder(t *testing.T) {
 		r, _ := newTestRun(t, "", &fakeDriver{name: "a"}, &fakeDriver{name: "b"}, &fakeDriver{name: "c"})
 		r.seed, r.rounds = seed, rounds
 		byRound := make([]string, 1+rounds)
-		r.workloads = []workload.Workload{constant("w", func(t workload.Trial) {
+		r.workloads = []suite.Workload{constant("w", func(t suite.Trial) {
 			byRound[t.Round] += t.Cluster.(*fakeCluster).system.name
 		})}
 		base := r.base
@@ -178,12 +175,12 @@ func TestRun_OpenClusters(t *testing.T) {
 	r, _ := newTestRun(t, "", a, b)
 	r.longRounds = 2
 	var open []int // in each recorded turn
-	count := func(t workload.Trial) {
+	count := func(t suite.Trial) {
 		if t.Round > 0 {
 			open = append(open, a.open+b.open)
 		}
 	}
-	r.workloads = []workload.Workload{constant("short", count), constant("long", count), constant("exclusive", count)}
+	r.workloads = []suite.Workload{constant("short", count), constant("long", count), constant("exclusive", count)}
 	r.workloads[1].Long = true
 	r.workloads[2].Exclusive = true
 	runComparisons(t, r)
@@ -195,8 +192,8 @@ func TestRun_StretchesSlowTurns(t *testing.T) {
 	for workers, want := range map[int]time.Duration{1: 300 * time.Millisecond, 50: 1500 * time.Millisecond} {
 		r, _ := newTestRun(t, "", &fakeDriver{name: "fake"})
 		r.trial.Warmup, r.trial.Duration = 100*time.Millisecond, 300*time.Millisecond
-		var last workload.Trial
-		r.workloads = []workload.Workload{constant("w", func(t workload.Trial) { last = t })}
+		var last suite.Trial
+		r.workloads = []suite.Workload{constant("w", func(t suite.Trial) { last = t })}
 		r.workloads[0].Workers = workers
 		runComparisons(t, r)
 		require.InEpsilon(t, want, last.Duration, 0.001)
@@ -210,8 +207,8 @@ func TestRun_ClosesCluster(t *testing.T) {
 	runComparisons(t, r)
 	require.False(t, r.results.Failed(), "%v", r.results.Skips)
 	require.Len(t, r.results.Samples, 2)
-	require.Positive(t, r.results.Summary("own-1", "fake", workload.PairsPerSecond.Name).Median)
-	require.Equal(t, []report.Skip{{System: "fake", Workload: "leases", Reason: "capacity statistics not supported"}}, r.results.Skips)
+	require.Positive(t, r.results.Summary("own-1", "fake", suite.PairsPerSecond.Name).Median)
+	require.Equal(t, []Skip{{System: "fake", Workload: "leases", Reason: "capacity statistics not supported"}}, r.results.Skips)
 	require.Zero(t, p.open)
 	left, err := os.ReadDir(r.base)
 	require.NoError(t, err)
@@ -221,12 +218,12 @@ func TestRun_ClosesCluster(t *testing.T) {
 func TestRun_ReopensAfterFailure(t *testing.T) {
 	p := &fakeDriver{name: "fake"}
 	r, stdout := newTestRun(t, "", p)
-	broken := workload.Workload{Name: "broken", Measure: func(context.Context, workload.Trial) (workload.Values, error) {
+	broken := suite.Workload{Name: "broken", Measure: func(context.Context, suite.Trial) (suite.Values, error) {
 		return nil, errors.New("injected error")
 	}}
-	r.workloads = []workload.Workload{broken, constant("w", func(workload.Trial) {})}
+	r.workloads = []suite.Workload{broken, constant("w", func(suite.Trial) {})}
 	runComparisons(t, r)
-	require.Equal(t, []report.Skip{{System: "fake", Workload: "broken", Reason: "injected error", Failed: true}}, r.results.Skips)
+	require.Equal(t, []Skip{{System: "fake", Workload: "broken", Reason: "injected error", Failed: true}}, r.results.Skips)
 	require.Contains(t, stdout.String(), "FAILED: injected error")
 	require.True(t, r.results.Failed())
 	require.Len(t, r.results.Samples, 1)
@@ -239,5 +236,5 @@ func TestRun_OpenErrorNotRetried(t *testing.T) {
 	r, _ := newTestRun(t, "own-1,own-16", p)
 	runComparisons(t, r)
 	require.Len(t, p.opened, 1)
-	require.Equal(t, []report.Skip{{System: "fake", Reason: "open: no port", Failed: true}}, r.results.Skips)
+	require.Equal(t, []Skip{{System: "fake", Reason: "open: no port", Failed: true}}, r.results.Skips)
 }

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/bench/driver"
-	"github.com/palisade-go/palisade/bench/report"
-	"github.com/palisade-go/palisade/bench/workload"
+
+	"github.com/palisade-go/palisade/bench/suite"
 )
 
 const openTimeout = 2 * time.Minute
@@ -27,7 +27,7 @@ type comparison []*measurement
 // measurement is one workload on one system.
 type measurement struct {
 	system   driver.Driver
-	workload workload.Workload
+	workload suite.Workload
 	// fastest is the highest throughput of any turn so far, in pairs per second.
 	fastest float64
 	// stopped is set after an error. The measurement takes no further turns.
@@ -55,7 +55,7 @@ const minPairsPerTurn = 3
 // stretch lengthens the turn of a slow system. All workers start at once, so their first
 // pairs also complete at about the same time. A turn that is not much longer than one pair
 // would count either all of them or none.
-func (m *measurement) stretch(t workload.Trial) workload.Trial {
+func (m *measurement) stretch(t suite.Trial) suite.Trial {
 	if m.fastest == 0 {
 		return t
 	}
@@ -85,7 +85,7 @@ func (r *run) planComparisons(systems []driver.Driver) []comparison {
 }
 
 // planMeasurements returns a measurement of w for each system and baseline that runs it.
-func (r *run) planMeasurements(w workload.Workload, systems []driver.Driver) []*measurement {
+func (r *run) planMeasurements(w suite.Workload, systems []driver.Driver) []*measurement {
 	var list []*measurement
 	for _, system := range systems {
 		name := system.Name()
@@ -97,9 +97,9 @@ func (r *run) planMeasurements(w workload.Workload, systems []driver.Driver) []*
 			// An earlier build may misread the plans of other workloads.
 		case w.Systems != nil && !slices.Contains(w.Systems, name):
 		case w.TLS && !slices.Contains([]string{"palisade", "clients", "etcd"}, name):
-			r.skip(report.Skip{System: name, Workload: w.Name, Reason: "the driver has no TLS"})
+			r.skip(Skip{System: name, Workload: w.Name, Reason: "the driver has no TLS"})
 		case w.Groups != 0 && !sharded:
-			r.skip(report.Skip{System: name, Workload: w.Name, Reason: "not sharded"})
+			r.skip(Skip{System: name, Workload: w.Name, Reason: "not sharded"})
 		default:
 			list = append(list, &measurement{system: system, workload: w})
 		}
@@ -153,17 +153,17 @@ func (r *run) takeTurn(ctx context.Context, m *measurement, round int) {
 	t := m.stretch(r.trial)
 	t.Cluster, t.Round, t.Dir = cluster, round, r.base
 	values, err := m.workload.Measure(ctx, t)
-	var unsupported *workload.UnsupportedError
+	var unsupported *suite.UnsupportedError
 	switch {
 	case errors.As(err, &unsupported):
 		m.stopped = true
-		r.skip(report.Skip{System: m.system.Name(), Workload: m.workload.Name, Reason: unsupported.Reason})
+		r.skip(Skip{System: m.system.Name(), Workload: m.workload.Name, Reason: unsupported.Reason})
 	case err != nil:
 		m.stopped = true
-		r.skip(report.Skip{System: m.system.Name(), Workload: m.workload.Name, Reason: err.Error(), Failed: true})
+		r.skip(Skip{System: m.system.Name(), Workload: m.workload.Name, Reason: err.Error(), Failed: true})
 		r.closeCluster(m.clusterKey()) // it may be broken, so other measurements get a new one
 	default:
-		m.fastest = max(m.fastest, values[workload.PairsPerSecond.Name])
+		m.fastest = max(m.fastest, values[suite.PairsPerSecond.Name])
 		if round > 0 {
 			r.sample(m.workload.Name, m.system.Name(), round, values)
 		}
@@ -183,7 +183,7 @@ func (r *run) cluster(ctx context.Context, m *measurement) driver.Cluster {
 	if r.clusters[key] == nil && !r.failedToOpen[key] {
 		if err := r.openCluster(ctx, m.system, key); err != nil {
 			r.failedToOpen[key] = true
-			r.skip(report.Skip{System: key.system, Reason: fmt.Sprint("open: ", err), Failed: true})
+			r.skip(Skip{System: key.system, Reason: fmt.Sprint("open: ", err), Failed: true})
 		}
 	}
 	if r.failedToOpen[key] {
@@ -211,7 +211,7 @@ func (r *run) closeCluster(key clusterKey) {
 	c := r.clusters[key]
 	delete(r.clusters, key)
 	if err := errors.Join(c.Close(), os.RemoveAll(c.dir)); err != nil {
-		r.skip(report.Skip{System: key.system, Reason: fmt.Sprint("close: ", err), Failed: true})
+		r.skip(Skip{System: key.system, Reason: fmt.Sprint("close: ", err), Failed: true})
 	}
 }
 

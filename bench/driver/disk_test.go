@@ -1,4 +1,4 @@
-package driver_test
+package driver
 
 import (
 	"path/filepath"
@@ -6,8 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
-
-	"github.com/palisade-go/palisade/bench/driver"
 )
 
 // memoryDir returns a tmpfs directory or skips the test.
@@ -22,10 +20,10 @@ func memoryDir(t *testing.T) string {
 }
 
 func TestCheckDisk_RejectsTmpfs(t *testing.T) {
-	require.ErrorContains(t, driver.CheckDisk(memoryDir(t)), "tmpfs")
+	require.ErrorContains(t, CheckDisk(memoryDir(t)), "tmpfs")
 }
 
 func TestCheckDisk_AcceptsDisk(t *testing.T) {
-	require.NoError(t, driver.CheckDisk("/"))
-	require.Error(t, driver.CheckDisk(filepath.Join(t.TempDir(), "none")))
+	require.NoError(t, CheckDisk("/"))
+	require.Error(t, CheckDisk(filepath.Join(t.TempDir(), "none")))
 }

@@ -1,5 +1,5 @@
 // Package driver defines the interfaces between the benchmark and a lock system.
-// Its subpackages implement them for each system.
+// It implements them for each system, in the files that have its name.
 package driver
 
 import (
@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/bench/loadgen"
+	"github.com/palisade-go/palisade/bench/process"
 )
 
 // Driver starts clusters of one lock system.
@@ -21,6 +22,23 @@ type Driver interface {
 	// Open starts an empty cluster and waits until it is ready. On error, no process
 	// is left running.
 	Open(ctx context.Context, s Config) (Cluster, error)
+}
+
+// Roles returns the services that this program can run as a child process.
+func Roles() map[string]func() process.Service {
+	return map[string]func() process.Service{
+		palisadeRole: newPalisadeNode,
+		floorRole:    newFloorNode,
+		etcdRole:     newEtcdServer,
+		floodRole: func() process.Service {
+			return newFloodService(map[string]floodDialer{"clients": dialPalisadeFlood, "etcd": dialEtcdFlood})
+		},
+		holderRole: func() process.Service {
+			return newHolderService(map[string]dialer{
+				"clients": dialPalisade, "etcd": dialEtcd, "zookeeper": dialZooKeeper, "redis": dialRedis, "postgres": dialPostgres,
+			})
+		},
+	}
 }
 
 // Config configures a cluster.

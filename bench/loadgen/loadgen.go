@@ -15,8 +15,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/palisade-go/palisade/bench/measure"
 )
 
 // Keys is a key access pattern.
@@ -114,7 +112,7 @@ type Result struct {
 	Pairs    uint64
 	Duration time.Duration
 	// Acquire and Release are the latencies of those pairs.
-	Acquire, Release measure.Histogram
+	Acquire, Release Histogram
 	// WorkerPairs is the number of pairs per worker.
 	WorkerPairs []uint64
 	// Failures counts the errors ignored because of Plan.IgnoreErrors.

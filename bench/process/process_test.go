@@ -1,4 +1,4 @@
-package process_test
+package process
 
 import (
 	"context"
@@ -15,14 +15,13 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/bench/loadgen"
-	"github.com/palisade-go/palisade/bench/process"
 )
 
 const callTimeout = time.Minute
 
 func TestMain(m *testing.M) {
-	roles := map[string]func() process.Service{"test": func() process.Service { return newTestService() }}
-	if status, isChild := process.Serve(roles); isChild {
+	roles := map[string]func() Service{"test": func() Service { return newTestService() }}
+	if status, isChild := Serve(roles); isChild {
 		os.Exit(status)
 	}
 	goleak.VerifyTestMain(m)
@@ -30,16 +29,16 @@ func TestMain(m *testing.M) {
 
 // testService runs in the child process.
 type testService struct {
-	process.PoolService
+	PoolService
 	closed string // file that Close creates
 }
 
 func newTestService() *testService {
-	return &testService{PoolService: process.PoolService{Workers: loadgen.NewPool(func(context.Context) (loadgen.Locker, error) { return nopLocker{}, nil })}}
+	return &testService{PoolService: PoolService{Workers: loadgen.NewPool(func(context.Context) (loadgen.Locker, error) { return nopLocker{}, nil })}}
 }
 
 // Work consumes d of CPU time.
-func (s *testService) Work(d time.Duration, _ *process.Empty) error {
+func (s *testService) Work(d time.Duration, _ *Empty) error {
 	used := func() time.Duration {
 		var u syscall.Rusage
 		if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
@@ -52,19 +51,19 @@ func (s *testService) Work(d time.Duration, _ *process.Empty) error {
 	return nil
 }
 
-func (s *testService) PID(_ process.Empty, pid *int) error {
+func (s *testService) PID(_ Empty, pid *int) error {
 	*pid = os.Getpid()
 	fmt.Println("PID called")
 	return nil
 }
 
 // CreateOnClose sets the file that Close creates.
-func (s *testService) CreateOnClose(file string, _ *process.Empty) error {
+func (s *testService) CreateOnClose(file string, _ *Empty) error {
 	s.closed = file
 	return nil
 }
 
-func (s *testService) Hang(process.Empty, *process.Empty) error { select {} }
+func (s *testService) Hang(Empty, *Empty) error { select {} }
 
 func (s *testService) Close() error {
 	if s.closed == "" {
@@ -79,9 +78,9 @@ func (nopLocker) Acquire(context.Context, []string) error { return nil }
 func (nopLocker) Release(context.Context) error           { return nil }
 func (nopLocker) Close() error                            { return nil }
 
-func start(t *testing.T) *process.Process {
+func start(t *testing.T) *Process {
 	t.Helper()
-	p, err := process.StartRole(t.TempDir(), "test", "test")
+	p, err := StartRole(t.TempDir(), "test", "test")
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, p.Kill()) })
 	return p
@@ -97,14 +96,14 @@ func testContext(t *testing.T) context.Context {
 func TestProcess_Call(t *testing.T) {
 	p := start(t)
 	var pid int
-	require.NoError(t, p.Call(testContext(t), "PID", process.Empty{}, &pid))
+	require.NoError(t, p.Call(testContext(t), "PID", Empty{}, &pid))
 	require.Equal(t, p.PID(), pid)
 	require.NotEqual(t, os.Getpid(), pid)
 	output, err := os.ReadFile(p.Log())
 	require.NoError(t, err)
 	require.Contains(t, string(output), "PID called")
 	require.ErrorContains(t, p.OutputError(), "PID called")
-	require.Error(t, p.Call(testContext(t), "Nonsense", process.Empty{}, &pid))
+	require.Error(t, p.Call(testContext(t), "Nonsense", Empty{}, &pid))
 }
 
 func TestPool_RunsInChild(t *testing.T) {
@@ -120,7 +119,7 @@ func TestPool_RunsInChild(t *testing.T) {
 func TestProcess_StopClosesService(t *testing.T) {
 	p := start(t)
 	file := filepath.Join(t.TempDir(), "closed")
-	require.NoError(t, p.Call(testContext(t), "CreateOnClose", file, &process.Empty{}))
+	require.NoError(t, p.Call(testContext(t), "CreateOnClose", file, &Empty{}))
 	require.NoError(t, p.Stop(syscall.SIGTERM))
 	require.FileExists(t, file, "Close was not called")
 	<-p.Exited()
@@ -129,11 +128,11 @@ func TestProcess_StopClosesService(t *testing.T) {
 func TestProcess_Kill(t *testing.T) {
 	p := start(t)
 	file := filepath.Join(t.TempDir(), "closed")
-	require.NoError(t, p.Call(testContext(t), "CreateOnClose", file, &process.Empty{}))
+	require.NoError(t, p.Call(testContext(t), "CreateOnClose", file, &Empty{}))
 	require.NoError(t, p.Kill())
 	<-p.Exited()
 	require.NoFileExists(t, file, "Close was called")
-	require.Error(t, p.Call(testContext(t), "PID", process.Empty{}, new(int)))
+	require.Error(t, p.Call(testContext(t), "PID", Empty{}, new(int)))
 	require.NoError(t, p.Kill(), "Kill must be idempotent")
 }
 
@@ -142,11 +141,11 @@ func TestProcess_CallCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cause := errors.New("canceled by test")
 	cancel(cause)
-	require.ErrorIs(t, p.Call(ctx, "Hang", process.Empty{}, &process.Empty{}), cause)
+	require.ErrorIs(t, p.Call(ctx, "Hang", Empty{}, &Empty{}), cause)
 }
 
 func TestServe_UnknownRole(t *testing.T) {
-	p, err := process.StartRole(t.TempDir(), "child", "invalid")
+	p, err := StartRole(t.TempDir(), "child", "invalid")
 	require.NoError(t, err)
 	<-p.Exited()
 	require.ErrorContains(t, p.OutputError(), `unknown role "invalid"`)
@@ -154,12 +153,12 @@ func TestServe_UnknownRole(t *testing.T) {
 }
 
 func TestProcess_StopExternalProgram(t *testing.T) {
-	p, err := process.Start(t.TempDir(), "sleep", exec.Command("sleep", "3600"))
+	p, err := Start(t.TempDir(), "sleep", exec.Command("sleep", "3600"))
 	require.NoError(t, err)
 	require.NoError(t, p.Stop(syscall.SIGTERM))
 	<-p.Exited()
 	require.ErrorContains(t, p.OutputError(), "no output")
-	_, err = process.Start(t.TempDir(), "none", exec.Command("no-such-program"))
+	_, err = Start(t.TempDir(), "none", exec.Command("no-such-program"))
 	require.Error(t, err)
 }
 
@@ -167,23 +166,23 @@ func TestCPUTime(t *testing.T) {
 	p := start(t)
 	for name, pids := range map[string][]int{"direct": {p.PID()}, "descendant": {os.Getpid()}} {
 		t.Run(name, func(t *testing.T) {
-			before, err := process.CPUTime(pids)
+			before, err := CPUTime(pids)
 			require.NoError(t, err)
-			require.NoError(t, p.Call(testContext(t), "Work", 50*time.Millisecond, &process.Empty{}))
-			after, err := process.CPUTime(pids)
+			require.NoError(t, p.Call(testContext(t), "Work", 50*time.Millisecond, &Empty{}))
+			after, err := CPUTime(pids)
 			require.NoError(t, err)
 			require.GreaterOrEqual(t, after-before, 30*time.Millisecond, "allowing for 10 ms tick granularity")
 		})
 	}
-	_, err := process.CPUTime([]int{1 << 30})
+	_, err := CPUTime([]int{1 << 30})
 	require.Error(t, err)
 }
 
 func TestReservePorts(t *testing.T) {
-	a, err := process.ReservePorts(3)
+	a, err := ReservePorts(3)
 	require.NoError(t, err)
 	t.Cleanup(a.Free)
-	b, err := process.ReservePorts(3)
+	b, err := ReservePorts(3)
 	require.NoError(t, err)
 	t.Cleanup(b.Free)
 	seen := map[int]bool{}

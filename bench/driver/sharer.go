@@ -1,0 +1,42 @@
+package driver
+
+import (
+	"context"
+	"time"
+
+	"github.com/palisade-go/palisade/bench/loadgen"
+)
+
+// Flood is the kind of request with which a faulty service floods a cluster. See flood.go.
+type Flood string
+
+// The floods.
+const (
+	FloodAcquires    Flood = "acquires"
+	FloodReads       Flood = "reads"
+	FloodWatches     Flood = "watches"
+	FloodConnections Flood = "connections"
+	FloodLists       Flood = "lists"
+	FloodAttaches    Flood = "attaches"
+)
+
+// Sharer is a Cluster that supports the noisy workloads, in which two services share it.
+type Sharer interface {
+	// Dial returns a Locker with a dedicated client of the service that behaves well. Its Release
+	// fails if the lease was lost.
+	Dial(ctx context.Context, ttl time.Duration) (loadgen.Locker, error)
+	// StartFlood starts a process of the other service, and returns once it is flooding.
+	StartFlood(ctx context.Context, kind Flood) (Flooder, error)
+}
+
+// Flooder is a process that floods a cluster.
+type Flooder interface {
+	// Stop ends the flood and the process.
+	Stop(ctx context.Context) (FloodResult, error)
+}
+
+// FloodResult counts the operations of a flood.
+type FloodResult struct {
+	Completed, Failed uint64
+	Duration          time.Duration
+}
