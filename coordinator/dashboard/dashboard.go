@@ -17,8 +17,9 @@
 // cover all processes, but only the local replicas' groups. A client shows its own hot
 // keys, and no membership.
 //
-// If the process cannot take locks or needs attention, the top of the overview gives
-// the cause and the next step.
+// The top of the overview shows the errors of [coordinator.Coordinator.Ready] and
+// [coordinator.Coordinator.Live]. A member adds the diagnosis of palisadectl status, from its own
+// view of the cluster.
 //
 // Anyone who can reach the handler can see keys and request IDs. Use
 // [Options.Authorize] to restrict access.

@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -301,7 +300,7 @@ func TestDashboard_Client(t *testing.T) {
 			s.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name = "job" })
 		}
 		s.dashboard.Attach(s.coordinator(2))
-		require.Equal(t, []string{"Not connected to any member"}, titles(s.view("").Node.Problems))
+		require.Contains(t, s.view("").Node.Problems[0], "not connected to any member")
 		_, _, html := get(s.dashboard, "")
 		require.Contains(t, section(html, "leases"), "Not available")
 
@@ -540,11 +539,11 @@ func TestDashboard_NoQuorum(t *testing.T) {
 		require.NotContains(t, html, staleWarning)
 		s.Isolate(1)
 		v := s.awaitView("", func(v overview) bool {
-			return slices.Contains(titles(v.Node.Problems), "No quorum") && len(v.Events) > 0
+			return len(v.Node.Problems) > 0 && v.Groups[0].Running == 1 && len(v.Events) > 0
 		})
-		require.Equal(t, 1, v.Groups[0].Running)
+		require.Equal(t, admin.Unavailable, v.Diagnosis.Health)
 		_, _, html = get(s.dashboard, "")
-		require.Contains(t, html, "<h2>No quorum</h2>")
+		require.Contains(t, html, "<h2>The cluster is unavailable</h2>")
 		require.Contains(t, html, ">unknown</strong>")
 		require.Contains(t, section(html, "leases"), staleWarning)
 	})
@@ -568,7 +567,8 @@ func TestDashboard_BeforeOpenAndAfterClose(t *testing.T) {
 		v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
 		require.Equal(t, "closed", v.Losses[0].Reason)
 		require.False(t, v.Node.Open)
-		require.Equal(t, []string{"Closed"}, titles(v.Node.Problems))
+		require.Contains(t, v.Node.Problems[0], "closed")
+		require.Nil(t, v.Diagnosis)
 		_, _, html := get(s.dashboard, "")
 		require.NotContains(t, html, "can take locks")
 		status, _, _ := get(s.dashboard, "key?key=k&linearizable")

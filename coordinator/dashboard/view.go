@@ -24,6 +24,7 @@ type overview struct {
 	Node  nodeView   `json:"node"`
 	Peers []peerView `json:"peers"`
 
+	Diagnosis  *diagnosisView  `json:"diagnosis,omitempty"`  // nil if this process does not know the health of the cluster
 	Membership *membershipView `json:"membership,omitempty"` // nil on a client and before bootstrap
 
 	// Cluster-wide state, read from the local replicas or through a member.
@@ -57,8 +58,16 @@ type nodeView struct {
 	Requests int     `json:"requests"`
 	Clients  int     `json:"clients"` // connected to this member
 	DiskFree uint64  `json:"disk_free_bytes,omitempty"`
-	// Problems is empty if the node is healthy.
-	Problems []problem `json:"problems"`
+	// Problems has the errors of Coordinator.Ready and Coordinator.Live.
+	Problems []string `json:"problems"`
+}
+
+// diagnosisView mirrors admin.Diagnosis.
+type diagnosisView struct {
+	Health     admin.Health `json:"health"`
+	Reason     string       `json:"reason,omitempty"`
+	NextStep   string       `json:"next_step,omitempty"`
+	LastResort string       `json:"last_resort,omitempty"`
 }
 
 type peerView struct {
@@ -310,7 +319,7 @@ type listOptions struct {
 // view builds the main page's data.
 func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) overview {
 	v := overview{
-		At: now.UTC(), Node: nodeView{Problems: []problem{}}, Peers: []peerView{}, Groups: []groupView{}, Queues: []keyRow{},
+		At: now.UTC(), Node: nodeView{Problems: []string{}}, Peers: []peerView{}, Groups: []groupView{}, Queues: []keyRow{},
 		Leases: leaseList{Sort: c.sort, Page: 1, Pages: 1, Rows: []keyRow{}},
 	}
 	a := d.attached.Load()
@@ -329,10 +338,10 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	v.AcquireResults, v.Dropped = maps.Clone(m.results), m.dropped
 	d.mu.Unlock()
 	if a == nil {
-		v.Node.Problems = append(v.Node.Problems, problemNotOpen)
+		v.Node.Problems = append(v.Node.Problems, notOpen)
 		return v
 	}
-	v.setHealth(readHealth(ctx, a, now))
+	v.setHealth(readHealth(a))
 	v.Node.Uptime = seconds(uptime)
 	if v.Totals != nil {
 		v.Hot = []hotKey{}
@@ -383,6 +392,7 @@ func (v *overview) setHealth(h health) {
 	n.Clients = h.member.Clients
 	n.DiskFree = h.member.DiskFreeBytes
 	n.Problems = h.problems()
+	v.Diagnosis = h.diagnosis()
 	for _, p := range s.Peers {
 		peer := peerView{ID: uint64(p.NodeID), Address: p.Address, Reachable: p.Reachable}
 		if p.Err != nil {
@@ -407,7 +417,7 @@ func (v *overview) setMembership(h health) {
 		view.AutoRepair.Recent = append(view.AutoRepair.Recent, repairView(r))
 	}
 	for _, m := range slices.Concat(info.Members, info.Spares) {
-		view.Members = append(view.Members, memberView{m.ID, m.Name, m.Address, m.Zone, string(m.State), m.Exchange, m.Replicas, m.Leaders, h.memberProblem(m)})
+		view.Members = append(view.Members, memberView{m.ID, m.Name, m.Address, m.Zone, string(m.State), m.Exchange, m.Replicas, m.Leaders, m.Problem})
 	}
 	for _, p := range info.Pending {
 		view.Pending = append(view.Pending, stepView{Node: p.Node, Group: p.Group, Action: p.Action, Blocked: p.Blocked})
@@ -418,9 +428,8 @@ func (v *overview) setMembership(h health) {
 }
 
 func (v *overview) setGroups(h health) {
-	noQuorum := h.groupStates().noQuorum
 	for _, g := range h.status.Groups {
-		if slices.Contains(noQuorum, g.Group) {
+		if slices.Contains(h.unavailable, g.Group) {
 			g.Leader = 0 // there may be no replica left to report the loss of the leader
 		}
 		info := h.group(g.Group)

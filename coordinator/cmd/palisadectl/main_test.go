@@ -374,10 +374,10 @@ func TestFollow_WaitsOnlyForOwnChange(t *testing.T) {
 
 func TestHealth_GroupsAndRecovery(t *testing.T) {
 	for running, want := range []int{exitUnavailable, exitUnavailable, exitUnavailable, exitDegraded, 0} {
-		code, _ := health(admin.Cluster{Groups: []admin.Group{{Leader: 1, Voters: []coordinator.NodeID{1, 2, 3, 4}, Running: running}}})
+		code := exitCodes[diagnose(admin.Cluster{Groups: []admin.Group{{Leader: 1, Voters: []coordinator.NodeID{1, 2, 3, 4}, Running: running}}}).Health]
 		require.Equal(t, want, code, "%d running", running)
 	}
-	code, _ := health(admin.Cluster{Pending: []admin.PendingStep{{Action: "finish recovery"}}})
+	code := exitCodes[diagnose(admin.Cluster{Pending: []admin.PendingStep{{Action: "finish recovery"}}}).Health]
 	require.Equal(t, exitUnavailable, code)
 }
 
@@ -401,7 +401,7 @@ func TestStatus_ShowsLag(t *testing.T) {
 		Group: 1, Leader: 1, Voters: []coordinator.NodeID{1, 2, 3, 4, 5}, Running: 5,
 		Lags: []admin.Lag{{Node: 2, Entries: 70}},
 	}}}
-	code, _ := health(info)
+	code := exitCodes[diagnose(info).Health]
 	require.Zero(t, code, "catching up is not a problem")
 
 	info.Groups[0].Lags = append(info.Groups[0].Lags, admin.Lag{Node: 3, Entries: 9, Stalled: true})

@@ -60,7 +60,7 @@ func callUntilProblem(ctx context.Context, watch func(context.Context) string, f
 // describeTimeout limits one poll. Describe waits half of it for a quorum, and then asks any member.
 const describeTimeout = time.Second
 
-// awaitQuorumProblem polls until the needed groups have a quorumProblem, and returns it. It returns ""
+// awaitQuorumProblem polls until a needed group has no quorum, and returns the reason. It returns ""
 // once ctx is done.
 //
 // An election is no such problem, because a majority of the voters keeps running. But a member that has
@@ -75,7 +75,7 @@ func awaitQuorumProblem(ctx context.Context, client *coordinator.Coordinator, ne
 			return needs(g.Group, len(info.Groups)) && g.Running < g.Quorum()
 		})
 		if lost && lostBefore {
-			return quorumProblem(info)
+			return info.Diagnose().Reason
 		}
 		lostBefore = lost
 	}

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -13,7 +12,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
 type clusterView struct {
@@ -74,9 +72,9 @@ type stepView struct {
 }
 
 func newClusterView(info admin.Cluster) clusterView {
-	code, reason := health(info)
+	d := diagnose(info)
 	v := clusterView{
-		Name: info.Name, ID: info.ID, Generation: info.Generation, Health: healthNames[code], Reason: reason, Stale: info.Stale,
+		Name: info.Name, ID: info.ID, Generation: info.Generation, Health: string(d.Health), Reason: d.Reason, Stale: info.Stale,
 		Version: info.Version, Replicas: info.Replicas, MaxTTL: info.MaxTTL.Seconds(), MachineVersion: info.MachineVersion,
 		Size: info.Size, Spares: []memberView{},
 		Pending: []stepView{}, Warnings: append([]string{}, info.Warnings...), AutoRepair: newAutoRepairView(info.AutoRepair),
@@ -100,61 +98,16 @@ func newClusterView(info admin.Cluster) clusterView {
 	return v
 }
 
-var healthNames = map[int]string{0: "healthy", exitDegraded: "degraded", exitUnavailable: "unavailable"}
+// exitCodes are the exit codes of status.
+var exitCodes = map[admin.Health]int{admin.Healthy: 0, admin.Degraded: exitDegraded, admin.Unavailable: exitUnavailable}
 
-// health returns the exit code of status and the most serious problem.
-func health(info admin.Cluster) (code int, reason string) {
-	if reason := cmp.Or(info.Outage, quorumProblem(info)); reason != "" {
-		return exitUnavailable, reason
+// diagnose returns the diagnosis of a result of admin.Describe, which is stale only if group 1 has failed to confirm it.
+func diagnose(info admin.Cluster) admin.Diagnosis {
+	d := info.Diagnose()
+	if info.Stale && d.Health != admin.Unavailable {
+		return admin.Diagnosis{Health: admin.Unavailable, Reason: "group 1 did not respond"}
 	}
-	if info.Stale {
-		return exitUnavailable, "group 1 did not respond"
-	}
-	for _, p := range info.Pending {
-		if p.Node == 0 { // no locks are granted during a recovery
-			return exitUnavailable, "recovering: " + p.Blocked
-		}
-	}
-	for _, m := range info.Members {
-		if m.Problem != "" {
-			return exitDegraded, m.Problem
-		}
-	}
-	for _, g := range info.Groups {
-		if g.Running < len(g.Voters) {
-			return exitDegraded, fmt.Sprintf("group %d has %d of %d voters running", g.Group, g.Running, len(g.Voters))
-		}
-		if g.Leader == 0 {
-			return exitDegraded, fmt.Sprintf("group %d has no known leader", g.Group)
-		}
-	}
-	return 0, ""
-}
-
-// quorumProblem names the groups that have no quorum and their voters that have a problem, or returns "".
-func quorumProblem(info admin.Cluster) string {
-	var groups []int
-	var voters []coordinator.NodeID
-	for _, g := range info.Groups {
-		if g.Running < g.Quorum() {
-			groups = append(groups, g.Group)
-			voters = append(voters, g.Voters...)
-		}
-	}
-	if len(groups) == 0 {
-		return ""
-	}
-	reason := "no quorum in " + catalog.FormatGroups(groups, len(info.Groups))
-	var missing []coordinator.NodeID
-	for _, m := range info.Members {
-		if m.Problem != "" && slices.Contains(voters, m.ID) {
-			missing = append(missing, m.ID)
-		}
-	}
-	if len(missing) > 0 {
-		reason += " (members with a problem: " + labels(info, missing...) + ")"
-	}
-	return reason
+	return d
 }
 
 func (c *cli) statusCommand() *cobra.Command {
@@ -176,7 +129,7 @@ Exit codes:
 			if err != nil {
 				return err
 			}
-			code, _ := health(info)
+			code := exitCodes[diagnose(info).Health]
 			return &exitError{code: code}
 		},
 	}
@@ -238,11 +191,11 @@ func statusTable(t table, info admin.Cluster) {
 	t.row("Max TTL:", info.MaxTTL)
 	t.row("Machine version:", info.MachineVersion)
 	t.row("Auto repair:", autoRepairSummary(info.AutoRepair))
-	code, reason := health(info)
-	t.wrappedRow(fieldWidth, "Health:", strings.TrimSuffix(healthNames[code]+": "+reason, ": "))
-	if quorumProblem(info) != "" && info.Outage == "" { // an outage has its own advice
-		t.wrappedRow(fieldWidth, "Next step:", "start those members with their data directories; if they are running, repair the network or the problem below")
-		t.wrappedRow(fieldWidth, "Last resort:", "only if their data is lost for good, see `palisadectl help recover`; a recovery ends all leases")
+	d := diagnose(info)
+	t.wrappedRow(fieldWidth, "Health:", strings.TrimSuffix(string(d.Health)+": "+d.Reason, ": "))
+	if d.NextStep != "" {
+		t.wrappedRow(fieldWidth, "Next step:", d.NextStep)
+		t.wrappedRow(fieldWidth, "Last resort:", d.LastResort)
 	}
 	for _, warning := range info.Warnings {
 		t.wrappedRow(fieldWidth, "Warning:", warning)

@@ -1,0 +1,78 @@
+package dashboard
+
+import (
+	"cmp"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+)
+
+// notOpen is the problem of a dashboard that has no Coordinator.
+const notOpen = "not open yet: if this lasts, look in the program's log for an error from `Open` or `Connect`, " +
+	"and check that the dashboard is among its `Observers`"
+
+// health is what a process knows about its ability to take locks. The dashboard draws no conclusions
+// of its own. It shows the errors of the probes, and the diagnosis of palisadectl status.
+type health struct {
+	status coordinator.Status
+	member coordinator.MemberStatus // zero on a client
+	done   bool                     // the Coordinator has closed or stopped
+
+	readyErr, liveErr error
+	// unavailable lists the groups in which no member has served this process for about three
+	// election timeouts.
+	unavailable []int
+
+	// cluster is the membership as this member sees it, or zero if it is unknown.
+	cluster admin.Cluster
+}
+
+// readHealth does not block.
+func readHealth(a *attachment) health {
+	h := health{
+		readyErr:    a.node.Ready(),
+		liveErr:     a.node.Live(),
+		unavailable: bridge.AdminOf(a.node).UnavailableGroups(),
+		status:      a.node.Status(),
+		done:        a.done(),
+	}
+	if h.status.Member != nil {
+		h.member = *h.status.Member
+	}
+	if h.member.StorageErr == nil { // otherwise the member no longer checks its peers
+		h.cluster = admin.DescribeLocal(a.node)
+	}
+	return h
+}
+
+// problems returns the errors of the probes.
+func (h health) problems() []string {
+	problems := []string{}
+	for _, err := range []error{h.readyErr, h.liveErr} {
+		if err != nil {
+			problems = append(problems, err.Error())
+		}
+	}
+	return problems
+}
+
+// diagnosis returns the health of the cluster, or nil if the process does not know it.
+func (h health) diagnosis() *diagnosisView {
+	// A process without a catalog learns of an outage from the processes that it reaches.
+	cluster := h.cluster
+	cluster.Outage = cmp.Or(cluster.Outage, h.status.Outage)
+	if h.done || len(cluster.Members) == 0 && cluster.Outage == "" {
+		return nil
+	}
+	view := diagnosisView(cluster.Diagnose())
+	return &view
+}
+
+// group returns the replicas of a group, or the zero value if they are unknown.
+func (h health) group(id int) admin.Group {
+	if id > len(h.cluster.Groups) {
+		return admin.Group{}
+	}
+	return h.cluster.Groups[id-1]
+}

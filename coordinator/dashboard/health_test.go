@@ -1,0 +1,123 @@
+package dashboard
+
+import (
+	"errors"
+	"regexp"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
+)
+
+// dashboardOf returns a new dashboard that shows c, without its events.
+func dashboardOf(c *coordinator.Coordinator) *Dashboard {
+	d := New(Options{})
+	d.attached.Store(&attachment{c, time.Now()})
+	return d
+}
+
+// awaitState waits until the top of a node's overview matches a regular expression.
+func (s *site) awaitState(node int, pattern string) {
+	s.Helper()
+	d := dashboardOf(s.coordinator(node))
+	want := regexp.MustCompile("(?s)" + pattern)
+	var top string
+	for start := time.Now(); time.Since(start) < time.Minute && !want.MatchString(top); time.Sleep(200 * time.Millisecond) {
+		v := d.view(s.Context(), time.Now(), listOptions{})
+		top, _, _ = strings.Cut(section(renderPage(s, "main", v), "state"), `<dl class="facts">`)
+	}
+	require.Regexp(s, want, top, "node %d", node)
+}
+
+func TestHealth_NoQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{})
+		client := s.AddClient().ID()
+		require.NoError(t, s.Node(client).WaitReady(testContext(t)))
+
+		s.Node(3).Kill()
+		s.awaitState(1, `This member can take locks.*The cluster is degraded.*node-3 is unreachable`)
+		_, _, page := get(dashboardOf(s.coordinator(1)), "")
+		require.Contains(t, section(page, "members"), "Last error of node-3:7400")
+
+		s.Node(2).Kill()
+		s.awaitState(1, `no quorum with 1 of 3 voters.*The cluster is unavailable.*no answer from node-2:7400, node-3:7400.*may be cut off`)
+		require.ErrorContains(t, s.coordinator(1).Ready(), "no quorum with 1 of 3 voters: see `palisadectl status`; cannot reach node-2, node-3")
+		s.awaitState(client, `This process:.*cannot reach a leader with a quorum`)
+
+		s.Node(2).Restart()
+		s.Node(3).Restart()
+		s.awaitState(1, `This member can take locks.*The cluster is healthy`)
+		s.awaitState(client, `This client is connected and can take locks`)
+	})
+}
+
+func TestHealth_ShowsEachSource(t *testing.T) {
+	for want, change := range map[string]func(*health){
+		"not ready":    func(h *health) { h.readyErr = errors.New("not ready") },
+		"not live":     func(h *health) { h.liveErr = errors.New("not live") },
+		"Last resort:": func(h *health) { h.cluster.Groups[0].Running = 1 },
+		"data is lost": func(h *health) {
+			h.cluster = admin.Cluster{}
+			h.status.Outage = "data is lost"
+		},
+	} {
+		h := healthyMember()
+		change(&h)
+		v := New(Options{}).view(t.Context(), noon, listOptions{})
+		v.setHealth(h)
+		require.Contains(t, section(renderPage(t, "main", v), "state"), want)
+	}
+}
+
+func TestHealth_SpareHasNoProblem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{})
+		spare := s.AddNode().ID()
+		s.awaitState(spare, "This spare can take locks.*The cluster is healthy")
+		s.hold(spare, nil, "key")
+		time.Sleep(time.Minute)
+		for _, node := range []int{1, spare} {
+			_, _, page := get(dashboardOf(s.coordinator(node)), "")
+			require.NotRegexp(t, `class="(alert|bad|problem|warning)\b`, page)
+			require.Regexp(t, `>node-4 .*<td>spare</td>`, section(page, "members"))
+			require.Regexp(t, `(?s)</th><td>node-\d</td>.*node-1, node-2, node-3`, section(page, "groups"))
+		}
+
+		s.Node(3).Close()
+		s.awaitState(spare, "This member can take locks.*The cluster is healthy")
+		_, _, page := get(s.dashboard, "")
+		require.Contains(t, page, "node-4 replaces node-3, because its process is stopping")
+	})
+}
+
+func TestMembers_ShowsExchange(t *testing.T) {
+	v := New(Options{}).view(t.Context(), noon, listOptions{})
+	v.setMembership(health{cluster: admin.Cluster{Members: []admin.Member{{Exchange: "b replaces a"}}}})
+	require.Contains(t, renderPage(t, "main", v), "Exchange:</strong> b replaces a")
+}
+
+// healthyMember returns the health of node 1 in a cluster of three members and one group.
+func healthyMember() health {
+	h := health{member: coordinator.MemberStatus{Admitted: true}}
+	h.status = coordinator.Status{
+		NodeID: 1,
+		Member: &coordinator.MemberStatus{},
+		Peers:  []coordinator.PeerStatus{{NodeID: 2, Address: "b:1", Reachable: true}, {NodeID: 3, Address: "c:1", Reachable: true}},
+		Groups: []coordinator.GroupStatus{{Group: 1, Hosted: true, Via: 1, Leader: 2}},
+	}
+	h.cluster = admin.Cluster{
+		Members: []admin.Member{{ID: 1}, {ID: 2}, {ID: 3}},
+		Groups:  []admin.Group{{Group: 1, Voters: []coordinator.NodeID{1, 2, 3}, Running: 3}},
+	}
+	return h
+}
+
+func TestMarkCode(t *testing.T) {
+	require.EqualValues(t, "&lt;b&gt; <code>a &lt;i&gt;</code> `", markCode("<b> `a <i>` `"))
+}
