@@ -291,6 +291,7 @@ func TestGuarantee_DeadlockFreedom(t *testing.T) {
 		for _, key := range keys {
 			holders[key] = new(atomic.Int32)
 		}
+		var guard token.Guard
 		var acquired, timeouts atomic.Int32
 		seed := harness.Rand(t).Uint64()
 		harness.Parallel(6, func(i int) {
@@ -315,6 +316,10 @@ func TestGuarantee_DeadlockFreedom(t *testing.T) {
 				for _, key := range subset {
 					if holders[key].Add(1) != 1 {
 						t.Errorf("%q has two holders", key)
+					}
+					tok, _ := set.Token(key)
+					if err := guard.AcceptStrict(key, tok); err != nil {
+						t.Errorf("token of %q: %v", key, err)
 					}
 				}
 				time.Sleep(2 * time.Millisecond)
