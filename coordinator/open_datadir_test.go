@@ -12,7 +12,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftdir"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -99,7 +99,7 @@ var mismatchedConfigs = []openCase{
 // replaceFile overwrites a file in the data directory.
 func replaceFile(name, file, content string, wantErr error, opensLog bool, wantText ...string) openCase {
 	return openCase{name: name, wantErr: wantErr, wantText: append(wantText, "DIR"), opensLog: opensLog, prepare: func(t *testing.T, args *openArgs) func() {
-		path := filepath.Join(forge.Store(args.cfg.Dir), filepath.FromSlash(file))
+		path := filepath.Join(protocoltest.StorePath(args.cfg.Dir), filepath.FromSlash(file))
 		original, err := os.ReadFile(path)
 		require.NoError(t, err)
 		require.NoError(t, os.WriteFile(path, []byte(content), 0o600))
@@ -109,7 +109,7 @@ func replaceFile(name, file, content string, wantErr error, opensLog bool, wantT
 
 func logStoreDir(t *testing.T, dir string) string {
 	t.Helper()
-	found, err := filepath.Glob(filepath.Join(forge.Store(dir), "raft", "replicas", "*", "raftlog"))
+	found, err := filepath.Glob(filepath.Join(protocoltest.StorePath(dir), "raft", "replicas", "*", "raftlog"))
 	require.NoError(t, err)
 	require.Len(t, found, 1)
 	return found[0]
@@ -134,7 +134,7 @@ func corruptManifest(name string, locate func(t *testing.T, dir string) string, 
 // wrongFileType replaces a file with a directory or vice versa.
 func wrongFileType(name, file string, wantErr error, opensLog bool, create func(path string) error) openCase {
 	return openCase{name: name, wantErr: wantErr, wantText: []string{"DIR/", filepath.Base(file)}, opensLog: opensLog, prepare: func(t *testing.T, args *openArgs) func() {
-		path := filepath.Join(forge.Store(args.cfg.Dir), file)
+		path := filepath.Join(protocoltest.StorePath(args.cfg.Dir), file)
 		backup := filepath.Join(t.TempDir(), "backup")
 		require.NoError(t, os.Rename(path, backup))
 		require.NoError(t, create(path))
@@ -157,7 +157,7 @@ var corruptFiles = []openCase{
 	wrongFileType("raft is a file", "raft", syscall.ENOTDIR, false, makeFile),
 	corruptManifest("corrupt log store", logStoreDir, "DIR/", "raftlog"),
 	{name: "missing log", wantErr: member.ErrDirectoryCorrupt, wantText: []string{"DIR", "has no log"}, prepare: func(t *testing.T, args *openArgs) func() {
-		path, backup := filepath.Join(forge.Store(args.cfg.Dir), "raft"), filepath.Join(t.TempDir(), "raft")
+		path, backup := filepath.Join(protocoltest.StorePath(args.cfg.Dir), "raft"), filepath.Join(t.TempDir(), "raft")
 		require.NoError(t, os.Rename(path, backup))
 		return func() { require.NoError(t, os.Rename(backup, path)) }
 	}},

@@ -19,8 +19,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -234,7 +234,7 @@ func TestOpen_SingleNodeWithMissingStores(t *testing.T) {
 	c, err := member.Open(context.Background(), cfg)
 	require.NoError(t, err)
 	require.NoError(t, c.Close())
-	require.NoError(t, os.RemoveAll(filepath.Join(forge.Store(dir), "raft")))
+	require.NoError(t, os.RemoveAll(filepath.Join(protocoltest.StorePath(dir), "raft")))
 	_, err = member.Open(context.Background(), cfg)
 	require.ErrorIs(t, err, member.ErrDirectoryCorrupt)
 	require.ErrorContains(t, err, dir)

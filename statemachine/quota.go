@@ -2,8 +2,6 @@ package statemachine
 
 import (
 	"fmt"
-
-	"github.com/palisade-go/palisade/internal/quota"
 )
 
 // Resource is something that a tenant has a quota of. See "Quotas" in the package
@@ -49,16 +47,16 @@ type QuotaExceeded struct {
 
 // quota returns how much of r the tenant p may use, if it uses the given amount now.
 func (m *Machine) quota(p Process, r Resource, used, limit uint64) uint64 {
-	others := quota.Others{Ordinary: m.pools[roleClient].used[r], Admins: m.pools[roleAdmin].used[r]}
+	others := OtherTenants{Ordinary: m.pools[roleClient].used[r], Admins: m.pools[roleAdmin].used[r]}
 	switch p.role() {
 	case roleClient:
 		others.Ordinary -= used
 	case roleAdmin:
 		others.Admins -= used
 	default: // members share a limit of their own
-		others = quota.Others{Ordinary: m.pools[roleMember].used[r] - used}
+		others = OtherTenants{Ordinary: m.pools[roleMember].used[r] - used}
 	}
-	return quota.Of(limit, others, p.role() == roleAdmin)
+	return TenantQuota(limit, others, p.role() == roleAdmin)
 }
 
 // checkQuota returns nil if p's tenant may add n to the given use of r.

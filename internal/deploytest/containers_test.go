@@ -99,7 +99,7 @@ func TestContainers_Kubernetes(t *testing.T) {
 	run(t, exec.Command("docker", "build", "--platform=linux/"+arch, "-f", serviceDir+"/Dockerfile", "-t", image, repoDir))
 	t.Cleanup(func() { run(t, exec.Command("docker", "rmi", image)) })
 	dir := t.TempDir()
-	run(t, exec.Command("env", "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+arch, "go", "build", "-o", dir, "./load"))
+	run(t, exec.Command("env", "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+arch, "go", "build", "-o", dir, "./testdata/load"))
 	writeFile(t, filepath.Join(dir, "Dockerfile"), "FROM "+image+"\nCOPY load /usr/local/bin/\n")
 	run(t, exec.Command("docker", "build", "--platform=linux/"+arch, "-t", image, dir))
 	run(t, exec.Command("sh", "-c", *push+" "+image))

@@ -44,7 +44,7 @@ func submatches(pattern, text string) (found []string) {
 
 // Replicas and the scenario files rely on these packages being deterministic.
 func TestProtocolPackages_ArePure(t *testing.T) {
-	pure := []string{"statemachine", "internal/quota"}
+	pure := []string{"statemachine"}
 	for _, dir := range []string{
 		"callerside/batcher", "callerside/deadlock", "callerside/keepalive", "callerside/session", "catalog",
 		"memberside/admission", "memberside/expiry", "memberside/leadership", "policy",
@@ -75,6 +75,25 @@ func TestProtocolPackages_ArePure(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A newcomer should be able to read the list of packages, and to tell each from the others by its name.
+func TestTree_StaysSmall(t *testing.T) {
+	const maxPackages, maxDepth = 90, 4
+	byName := map[string]string{}
+	for name := range readAll(t, ".go") {
+		dir := path.Dir(name)
+		levels := strings.Split(dir, "/")
+		if slices.Contains(levels, "testdata") || slices.Contains(levels, "_goroot") {
+			continue
+		}
+		assert.LessOrEqual(t, len(levels), maxDepth, dir)
+		if other, ok := byName[path.Base(dir)]; ok {
+			assert.Equal(t, other, dir, "two packages have the same name")
+		}
+		byName[path.Base(dir)] = dir
+	}
+	assert.LessOrEqual(t, len(byName), maxPackages)
 }
 
 func TestDocs_LinksResolve(t *testing.T) {

@@ -8,10 +8,11 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 func TestMessages_Golden(t *testing.T) {
-	protocoltest.CheckGolden(t, "", protocoltest.Filled[Question](), protocoltest.Filled[catalog.Answer]())
+	protocoltest.CheckGolden(t, "", testutil.Filled[Question](), testutil.Filled[catalog.Answer]())
 }
 
 // FuzzMessages passes whatever the decoders accept to the functions that act on it, which must not panic.

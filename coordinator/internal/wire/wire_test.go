@@ -13,6 +13,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
+	"github.com/palisade-go/palisade/internal/testutil"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -31,12 +32,12 @@ func TestGolden(t *testing.T) {
 		[]sm.EndReason{sm.EndReleased, sm.EndCanceled, sm.EndExpired, sm.EndMaxHold, sm.EndClosed, sm.EndAbandoned, sm.EndRevoked},
 		[]sm.CommandRejectReason{sm.RejectedLocked, sm.RejectedQueueFull, sm.RejectedInvalid, sm.RejectedVersion, sm.RejectedExhausted, sm.RejectedQuota, sm.RejectedNoSession, sm.RejectedMismatch})
 	protocoltest.CheckGolden(t, header,
-		protocoltest.Filled[Hello](), protocoltest.Filled[Welcome](), protocoltest.Filled[Request](), protocoltest.Filled[Response]())
+		testutil.Filled[Hello](), testutil.Filled[Welcome](), testutil.Filled[Request](), testutil.Filled[Response]())
 }
 
 func TestWrapEvents_RoundTrip(t *testing.T) {
 	var events []sm.Event
-	all := reflect.ValueOf(protocoltest.Filled[Event]())
+	all := reflect.ValueOf(testutil.Filled[Event]())
 	for i := range all.NumField() {
 		event := all.Field(i).Elem()
 		zero := reflect.Zero(event.Type()) // must survive although all its fields are omitted
@@ -55,8 +56,8 @@ func TestLargestResponseFitsInFrame(t *testing.T) {
 	const earlierResponses = 64 << 10
 	const integers = 10 * 8 // each of at most ten can grow by 8 bytes
 	const text = 2*sm.MaxNameBytes + sm.MaxRequestIDBytes + sm.MaxMetadataBytes + 8
-	waiter := len(marshal(t, protocoltest.Filled[sm.Waiter]())) + integers + text
-	holder := len(marshal(t, protocoltest.Filled[sm.Holder]())) + integers + text + sm.MaxKeyBytes + sm.MaxTraceBytes
+	waiter := len(marshal(t, testutil.Filled[sm.Waiter]())) + integers + text
+	holder := len(marshal(t, testutil.Filled[sm.Holder]())) + integers + text + sm.MaxKeyBytes + sm.MaxTraceBytes
 	waiters := sm.MaxListedWaiters + protocol.MaxPageItems
 	// A key without its holders and waiters is smaller than a holder.
 	holders := sm.MaxListedHolders + 3*protocol.MaxPageItems
@@ -97,14 +98,14 @@ func withUnknownField(t *testing.T, message any) (variants [][]byte) {
 }
 
 func TestDecode_IgnoresUnknownFields(t *testing.T) {
-	for _, want := range []any{protocoltest.Filled[Hello](), protocoltest.Filled[Welcome]()} {
+	for _, want := range []any{testutil.Filled[Hello](), testutil.Filled[Welcome]()} {
 		for _, data := range withUnknownField(t, want) {
 			got := reflect.New(reflect.TypeOf(want))
 			require.NoError(t, Decode(data, got.Interface()))
 			require.Equal(t, want, got.Elem().Interface())
 		}
 	}
-	want := protocoltest.Filled[Response]()
+	want := testutil.Filled[Response]()
 	for _, frame := range withUnknownField(t, want) {
 		var got Response
 		require.NoError(t, DecodeResponses(frame, func(r *Response) error {
@@ -116,7 +117,7 @@ func TestDecode_IgnoresUnknownFields(t *testing.T) {
 }
 
 func TestDecodeRequest_RefusesUnknownFieldsAndOps(t *testing.T) {
-	known := protocoltest.Filled[Request]()
+	known := testutil.Filled[Request]()
 	known.ID = 7
 	got, err := DecodeRequest(marshal(t, known))
 	require.NoError(t, err)
@@ -183,7 +184,7 @@ func countElements(value any) (elements int) {
 
 // FuzzCheckElements compares checkElements with the decoder.
 func FuzzCheckElements(f *testing.F) {
-	f.Add(marshal(f, protocoltest.Filled[Response]()))
+	f.Add(marshal(f, testutil.Filled[Response]()))
 	f.Add(marshal(f, []any{bytes.Repeat([]byte{0x9b}, 300), 1.5, -1 << 40, make([]bool, 30)}))
 	f.Add([]byte{0x5b, 0xff})
 	f.Fuzz(func(t *testing.T, data []byte) {

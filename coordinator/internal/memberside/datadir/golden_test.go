@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -18,13 +17,13 @@ import (
 // Most JSON names of the catalog are its Go names. After a rename, a stored catalog would still
 // decode, but without that field.
 func TestGolden_Catalog(t *testing.T) {
-	filledCatalog := protocoltest.Filled[catalog.Catalog]()
+	filledCatalog := testutil.Filled[catalog.Catalog]()
 	testutil.Golden(t, fmt.Sprintf("catalog-machine-v%d.txt", statemachine.CurrentVersion), filledCatalog.Encode()+"\n")
 }
 
 func TestGolden_IdentityFile(t *testing.T) {
 	id := Identity{Path: t.TempDir()}
-	require.NoError(t, id.save(protocoltest.Filled[State]()))
+	require.NoError(t, id.save(testutil.Filled[State]()))
 	data, err := os.ReadFile(filepath.Join(id.Path, identityFile))
 	require.NoError(t, err)
 	testutil.Golden(t, fmt.Sprintf("identity-v%d-machine-v%d.json", Format, statemachine.CurrentVersion), string(data))

@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/palisade-go/palisade/internal/quota"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
 // A Quota limits the number of things that all tenants hold together. A tenant may hold half of what the
-// others leave; see package quota. It is safe for concurrent use.
+// others leave; see statemachine.TenantQuota. It is safe for concurrent use.
 type Quota struct {
 	things string
 	advice string
@@ -31,14 +31,14 @@ func NewQuota(limit int, things, advice string) *Quota {
 func (q *Quota) Take(tenant Tenant, showOthers bool) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	others := quota.Others{Ordinary: uint64(q.total - q.admins), Admins: uint64(q.admins)}
+	others := statemachine.OtherTenants{Ordinary: uint64(q.total - q.admins), Admins: uint64(q.admins)}
 	own := uint64(q.byTenant[tenant])
 	if tenant.Admin {
 		others.Admins -= own
 	} else {
 		others.Ordinary -= own
 	}
-	if own >= quota.Of(uint64(q.limit), others, tenant.Admin) {
+	if own >= statemachine.TenantQuota(uint64(q.limit), others, tenant.Admin) {
 		return q.errorLocked(tenant, showOthers)
 	}
 	q.addLocked(tenant, 1)

@@ -25,7 +25,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -79,7 +79,7 @@ func address(id nodeID) string { return fmt.Sprintf("node-%d:1", id) }
 
 func (cl *cluster) dir(id nodeID) string { return filepath.Join(cl.root, fmt.Sprint(id)) }
 
-func (cl *cluster) store(id nodeID) string { return forge.Store(cl.dir(id)) }
+func (cl *cluster) store(id nodeID) string { return protocoltest.StorePath(cl.dir(id)) }
 
 // endpoint returns the endpoint of a process at an address. The caller must close it.
 func (cl *cluster) endpoint(self transport.Identity, at string) *transport.Endpoint {

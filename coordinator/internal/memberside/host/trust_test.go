@@ -6,14 +6,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/transport"
 )
 
 // A node with an empty directory has no catalog by which to judge a sender. Its peers answer late.
 func TestEmptyDirectory_PrefersSeeds(t *testing.T) {
 	withRunningCluster(t, func(t *testing.T, cl *cluster) {
-		forged := forge.Superseding(cl.nodes[1].in().id.State().Catalog)
+		forged := protocoltest.SupersedingCatalog(cl.nodes[1].in().id.State().Catalog)
 		cl.wipe(3)
 		cl.network.Partition(address(3), address(1))
 		cl.network.Partition(address(1), address(3))
@@ -23,7 +23,7 @@ func TestEmptyDirectory_PrefersSeeds(t *testing.T) {
 		time.Sleep(election) // so that its first dials have failed
 		endpoint := cl.endpoint(transport.Identity{Cluster: "test", Node: 9}, "forger:1")
 		defer endpoint.Close()
-		require.NoError(t, forge.SendCatalog(t.Context(), endpoint, address(3), forged))
+		require.NoError(t, protocoltest.SendCatalog(t.Context(), endpoint, address(3), forged))
 		cl.network.HealAll()
 		cl.waitReplaced(3)
 	})

@@ -143,7 +143,7 @@ func TestConn_BadResponseIsNotDelivered(t *testing.T) {
 
 // FuzzConn checks that no response causes a panic or blocks a call forever.
 func FuzzConn(f *testing.F) {
-	full := protocoltest.Filled[wire.Response]()
+	full := testutil.Filled[wire.Response]()
 	full.Cluster = nil // would end the connection
 	f.Add(validWelcome, marshal(wire.Response{Seq: 1, Cluster: &protocoltest.NewCluster(1).Config}, wire.Response{Seq: 2, ID: 3, Admin: full.Admin}))
 	f.Add(validWelcome, marshal(full, wire.Response{Seq: 2, Group: 1, State: full.State}))

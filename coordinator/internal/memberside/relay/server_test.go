@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/testutil"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -126,7 +127,7 @@ func FuzzServer(f *testing.F) {
 		r := wire.Request{Op: op, Group: 1, ID: 1, Query: protocol.Query{Linearizable: true, Key: &protocol.KeyQuery{Key: key(1, 0), MaxWaiters: -1}}}
 		f.Add(append(proposal(2, attacker, acquire(1, key(1, 0))), marshal(r, r)...))
 	}
-	for _, r := range []protocol.AdminRequest{{}, {Stale: true}, protocoltest.Filled[protocol.AdminRequest]()} {
+	for _, r := range []protocol.AdminRequest{{}, {Stale: true}, testutil.Filled[protocol.AdminRequest]()} {
 		f.Add(marshal(wire.Request{Op: wire.OpAdmin, Group: 1, ID: 1, Admin: &r}, wire.Request{Op: wire.OpCancel, Group: 1, ID: 1}))
 	}
 	f.Add(proposal(1, attacker, sm.Release{Seq: 1})) // the victim's session
@@ -423,7 +424,7 @@ func TestServer_OnlyNodesAndAdminsRevoke(t *testing.T) {
 			conn, err := remote.Dial(f.Context(), f.endpoint(peer), protocoltest.Address(1), wire.Secret{}, "pod")
 			f.must(err)
 			go conn.Run(nil, nil)
-			result, err := conn.Admin(f.Context(), protocoltest.Filled[protocol.AdminRequest]())
+			result, err := conn.Admin(f.Context(), testutil.Filled[protocol.AdminRequest]())
 			f.must(err)
 			got := f.host.LastChange.Swap(nil)
 			f.equal("refused", got == nil, by == "")

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
@@ -144,7 +144,7 @@ func (r *run) revokeCanaries(canaries []*canary, deadline time.Time) {
 		if r.rng.IntN(2) == 0 {
 			continue
 		}
-		key := workload.Pick(r.rng, p.freeKey, p.blockedKey)
+		key := history.Pick(r.rng, p.freeKey, p.blockedKey)
 		t := requestFor(p, key)
 		if t == 0 || admin.Revoke(ctx, key, t, "canary") != nil {
 			continue

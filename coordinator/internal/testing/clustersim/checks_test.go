@@ -15,7 +15,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -160,7 +159,7 @@ func (r *run) acquire(p *process, key string, opts ...coordinator.AcquireOption)
 // pickFreeKeys returns one key in each of a few random groups. The keys contain the name of
 // n's process, so a lease that an earlier process left behind does not block them.
 func (r *run) pickFreeKeys(n *node) (keys []string) {
-	tags := workload.Shuffled(r.rng, r.freeTags)
+	tags := history.Shuffled(r.rng, r.freeTags)
 	for _, tag := range tags[:min(len(tags), maxWorkloadGroups)] {
 		keys = append(keys, tag+n.process.Name)
 	}
@@ -233,7 +232,7 @@ func (r *run) checkHistory(t *testing.T) {
 	require.NoError(t, history.Check(records, time.Minute))
 }
 
-// register implements workload.Register.
+// register implements history.Register.
 type register struct {
 	mu     sync.Mutex
 	guard  token.Guard

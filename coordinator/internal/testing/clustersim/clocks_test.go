@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 )
 
 // The guarantees allow each clock to run between 0.95 and 1.05 times as fast as real time. The bubble's
@@ -26,7 +26,7 @@ func inBubbleTime(d time.Duration) time.Duration { return d + d/clock.DriftDivis
 // pickClockRate returns the rate of a healthy clock. It favors the limits.
 func (r *run) pickClockRate() float64 {
 	between := slowestClockRate + r.clockRand.Float64()*(fastestClockRate-slowestClockRate)
-	return workload.Pick(r.clockRand, slowestClockRate, fastestClockRate, between)
+	return history.Pick(r.clockRand, slowestClockRate, fastestClockRate, between)
 }
 
 func (n *node) setClockRate(rate float64) {

@@ -17,9 +17,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
 
@@ -30,10 +30,10 @@ import (
 func (r *run) loseFiles(n *node) effect {
 	voter := len(hostedGroups(n.process.Coordinator.Status())) > 0
 	detected := r.startDamaged(n, afterKill, func() {
-		lost := workload.Pick(r.rng, []string{"identity.json"}, []string{datadir.RaftDir}, nil)
+		lost := history.Pick(r.rng, []string{"identity.json"}, []string{datadir.RaftDir}, nil)
 		r.logf("  lost %v", lost)
 		for _, name := range lost {
-			path := filepath.Join(forge.Store(n.Dir), name)
+			path := filepath.Join(protocoltest.StorePath(n.Dir), name)
 			require.NoError(r.t, errors.Join(vfs.Default.RemoveAll(path), n.Stores.RemoveAll(path)))
 		}
 		if lost == nil {
@@ -53,7 +53,7 @@ func (r *run) hideFiles(*node) effect {
 	hidden := map[*node]string{}
 	for _, n := range r.members {
 		r.crash(n, afterPowerLoss)
-		hidden[n] = filepath.Join(forge.Store(n.Dir), workload.Pick(r.rng, "identity.json", datadir.RaftDir))
+		hidden[n] = filepath.Join(protocoltest.StorePath(n.Dir), history.Pick(r.rng, "identity.json", datadir.RaftDir))
 		require.NoError(r.t, os.Rename(hidden[n], hidden[n]+".hidden"))
 	}
 	for _, n := range r.members {
@@ -62,7 +62,7 @@ func (r *run) hideFiles(*node) effect {
 	time.Sleep(r.outage())
 	for _, n := range r.members {
 		r.crash(n, afterPowerLoss)
-		if forge.Store(n.Dir) != filepath.Dir(hidden[n]) { // a member that never had a replica misses no log
+		if protocoltest.StorePath(n.Dir) != filepath.Dir(hidden[n]) { // a member that never had a replica misses no log
 			require.NoError(r.t, os.Rename(hidden[n]+".hidden", hidden[n]))
 		} else {
 			require.NoError(r.t, os.RemoveAll(hidden[n]+".hidden"))
@@ -74,14 +74,14 @@ func (r *run) hideFiles(*node) effect {
 // corruptFile deletes, truncates or overwrites one of n's files. If n does not notice, it must have
 // lost nothing, which testcluster.Monitor and the history check.
 func (r *run) corruptFile(n *node) effect {
-	unsyncedPercent := workload.Pick(r.rng, afterKill, afterPowerLoss)
+	unsyncedPercent := history.Pick(r.rng, afterKill, afterPowerLoss)
 	r.logf("  after a power loss: %t", unsyncedPercent == afterPowerLoss)
 	detected := r.startDamaged(n, unsyncedPercent, func() {
 		var fsys vfs.FS = n.Stores
 		if r.rng.IntN(3) == 0 {
 			fsys = vfs.Default
 		}
-		paths := r.listFiles(fsys, forge.Store(n.Dir))
+		paths := r.listFiles(fsys, protocoltest.StorePath(n.Dir))
 		// Few of the files are write-ahead logs, but they have all recent writes.
 		logs := slices.DeleteFunc(slices.Clone(paths), func(path string) bool { return !isWAL(path) })
 		if len(logs) > 0 && r.rng.IntN(2) == 0 {
@@ -90,7 +90,7 @@ func (r *run) corruptFile(n *node) effect {
 		if len(paths) == 0 {
 			return
 		}
-		path := workload.Pick(r.rng, paths...)
+		path := history.Pick(r.rng, paths...)
 		if isWAL(path) && unsyncedPercent == afterPowerLoss && r.avoids(promptLogDamage) {
 			if !r.healthy || r.size == 1 {
 				return
@@ -160,7 +160,7 @@ func (r *run) damage(fsys vfs.FS, path string) {
 	data, err := io.ReadAll(file)
 	require.NoError(r.t, errors.Join(err, file.Close(), fsys.Remove(path)))
 
-	kind := workload.Pick(r.rng, "delete", "truncate", "overwrite")
+	kind := history.Pick(r.rng, "delete", "truncate", "overwrite")
 	offset := r.rng.IntN(max(1, len(strings.TrimRight(string(data), "\x00")))) // a write-ahead log is padded
 	r.logf("  %s %s at %d of %d", kind, path, offset, len(data))
 	if kind == "truncate" {

@@ -10,7 +10,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 )
 
 // coverage counts how often the runs reached each rare path. It is safe for concurrent use.
@@ -151,7 +150,7 @@ func (c *coverage) addLog(log string) {
 	}
 }
 
-func (c *coverage) addHistory(records []history.Record, counters *workload.Counters) {
+func (c *coverage) addHistory(records []history.Record, counters *history.Counters) {
 	c.add("operations checked", uint64(len(records)))
 	c.add("watch states checked", counters.Watched.Load())
 	c.add("nested acquires granted", counters.Nested.Load())
@@ -165,7 +164,7 @@ func (c *coverage) addHistory(records []history.Record, counters *workload.Count
 	c.add("stale writes rejected", stale)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	workload.CountFeatures(c.counts, records)
+	history.CountFeatures(c.counts, records)
 }
 
 // missed returns the paths that no run reached.

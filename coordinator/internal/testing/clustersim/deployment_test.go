@@ -16,8 +16,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 )
 
 // This file starts and stops the members and spares, as Kubernetes does behind a headless Service.
@@ -160,11 +160,11 @@ func (r *run) startDeployment() {
 	r.processes = len(r.members)
 	r.healDNS()
 	r.partialDNS.Store(r.rng.IntN(3) > 0)
-	for _, n := range workload.Shuffled(r.rng, r.members) {
+	for _, n := range history.Shuffled(r.rng, r.members) {
 		r.start(n)
-		time.Sleep(r.upTo(workload.Pick(r.rng, r.LinkDelay, r.ElectionTimeout)))
+		time.Sleep(r.upTo(history.Pick(r.rng, r.LinkDelay, r.ElectionTimeout)))
 	}
-	r.crash(workload.Pick(r.rng, r.members...), afterPowerLoss)
+	r.crash(history.Pick(r.rng, r.members...), afterPowerLoss)
 	time.Sleep(r.upTo(r.TTL))
 }
 
@@ -215,7 +215,7 @@ func (r *run) orchestrate() (unfinished bool) {
 	}
 	if len(outdated) == 0 && surplus() > 0 && !time.Now().Before(r.scaleDownAfter) {
 		running := filter(without(r.members, r.soleMember), (*node).running)
-		for _, n := range workload.Shuffled(r.rng, running)[:min(surplus(), len(running))] {
+		for _, n := range history.Shuffled(r.rng, running)[:min(surplus(), len(running))] {
 			r.terminate(n, false)
 		}
 	}
@@ -371,7 +371,7 @@ func (r *run) newestCatalog() *catalog.Catalog {
 	newest := &catalog.Catalog{}
 	deleted := filter(r.allNodes, func(n *node) bool { return n.deleted })
 	for _, n := range slices.Concat(r.members, r.terminating, deleted) {
-		state, _ := forge.ReadState(n.Dir) // a fault may have damaged it
+		state, _ := protocoltest.ReadState(n.Dir) // a fault may have damaged it
 		c := state.Catalog
 		if c == nil && state.Retired != nil {
 			c = state.Retired.Catalog
@@ -459,18 +459,18 @@ func (r *run) pickStrategy() strategy {
 	restartAll := strategy{unavailable: r.processes, volumes: true}
 	switch {
 	case r.Ephemeral:
-		return workload.Pick(r.rng, strategy{surge: 1}, strategy{unavailable: 1}, strategy{surge: 1, unavailable: 1}, strategy{surge: r.processes})
+		return history.Pick(r.rng, strategy{surge: 1}, strategy{unavailable: 1}, strategy{surge: 1, unavailable: 1}, strategy{surge: r.processes})
 	case r.soleMember != nil:
 		return restartAll // it cannot hand over
 	default:
-		return workload.Pick(r.rng, strategy{surge: 1}, strategy{unavailable: 1, volumes: true}, restartAll)
+		return history.Pick(r.rng, strategy{surge: 1}, strategy{unavailable: 1, volumes: true}, restartAll)
 	}
 }
 
 func (r *run) beginRollout(s strategy) {
 	r.logf("  roll out with %+v", s)
 	r.strategy = s
-	r.members = workload.Shuffled(r.rng, r.members)
+	r.members = history.Shuffled(r.rng, r.members)
 	for _, n := range r.members {
 		n.outdated = true
 	}
@@ -479,19 +479,19 @@ func (r *run) beginRollout(s strategy) {
 // deleteWithForce deletes some or all nodes without a grace period. It often returns just before the
 // others retire, so that the next fault interrupts the recovery.
 func (r *run) deleteWithForce() {
-	for _, n := range workload.Shuffled(r.rng, r.members)[r.rng.IntN(len(r.members)):] {
+	for _, n := range history.Shuffled(r.rng, r.members)[r.rng.IntN(len(r.members)):] {
 		if n.process != nil {
 			r.crash(n, afterKill)
 		}
 		r.deleteNode(n)
 	}
-	r.sleep(workload.Pick(r.rng, 0, catalog.RetireAfter))
+	r.sleep(history.Pick(r.rng, 0, catalog.RetireAfter))
 }
 
 // evictTwo terminates two processes together. Their successors start within the grace period.
 // A third process may crash and restart meanwhile.
 func (r *run) evictTwo(*node) effect {
-	running := workload.Shuffled(r.rng, filter(r.members, (*node).running))
+	running := history.Shuffled(r.rng, filter(r.members, (*node).running))
 	if len(running) < minSize || r.soleMember != nil {
 		return skipped
 	}
@@ -549,7 +549,7 @@ func (r *run) loseMajority(*node) effect {
 		return skipped
 	}
 	group := r.checkPlacement(r.activeMembers()).Groups[catalog.StorageGroup-1]
-	voters := workload.Shuffled(r.rng, votersAmong(group, r.members))
+	voters := history.Shuffled(r.rng, votersAmong(group, r.members))
 	lost := voters[:len(voters)/2+1]
 	if len(voters) < len(r.members) && r.rng.IntN(2) == 0 {
 		lost = voters

@@ -21,7 +21,7 @@
 // deleted with force or all at once, and DNS can be a minute late.
 //
 // The run is a series of rounds. In a round, every process runs the workers of
-// package workload and a canary, which is one lease and one waiting call. A round also starts:
+// package history and a canary, which is one lease and one waiting call. A round also starts:
 //
 //   - a Watch in every process, and in a client that does nothing else;
 //   - a few scenarios, which are short sequences of calls whose results are known exactly;

@@ -15,8 +15,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -129,7 +129,7 @@ var faultKinds = []faultKind{
 		r.network.Drop(l.from, l.to, 0.3*r.rng.Float64())
 	})},
 	{"slow link", anyNode, onLink(func(r *run, l link) { r.network.Delay(l.from, l.to, 0, r.upTo(2*r.ElectionTimeout)) })},
-	{"limited bandwidth", anyNode, onLink(func(r *run, l link) { r.network.Limit(l.from, l.to, workload.Pick(r.rng, 1<<10, 16<<10)) })},
+	{"limited bandwidth", anyNode, onLink(func(r *run, l link) { r.network.Limit(l.from, l.to, history.Pick(r.rng, 1<<10, 16<<10)) })},
 	{"group without messages", anyMember, (*run).silenceGroup},
 	{"lost message type", anyMember, (*run).loseMessageType},
 	{"catch-up on slow links", anyMember, (*run).catchUpSlowly},
@@ -193,9 +193,9 @@ func (r *run) partitionFromMembers(n *node) effect {
 // partitionForLong separates a minority of the members, and the spares, from the rest, for long enough to
 // retire a store. There may be enough of them for a new cluster. Like a firewall, it may refuse connections.
 func (r *run) partitionForLong(*node) effect {
-	active := workload.Shuffled(r.rng, r.activeMembers())
+	active := history.Shuffled(r.rng, r.activeMembers())
 	majority := active[:min(len(active), r.size/2+1)]
-	cut := workload.Pick(r.rng, r.network.BlackHole, r.network.Partition)
+	cut := history.Pick(r.rng, r.network.BlackHole, r.network.Partition)
 	r.logf("  around %v", majority)
 	for _, n := range filter(r.members, func(n *node) bool { return !slices.Contains(majority, n) }) {
 		for _, peer := range majority {
@@ -231,7 +231,7 @@ func (r *run) catchUpSlowly(n *node) effect {
 		})
 	}
 	wg.Wait()
-	bytesPerSecond := workload.Pick(r.rng, 16<<10, 128<<10)
+	bytesPerSecond := history.Pick(r.rng, 16<<10, 128<<10)
 	for _, peer := range without(r.members, n) {
 		r.network.Limit(peer.address, n.address, bytesPerSecond)
 	}
@@ -284,7 +284,7 @@ func (r *run) separateRegions(*node) effect {
 // restartWithoutDNS makes all lookups slow or fail, and then restarts n. The other processes must
 // find each other at the addresses that they already know.
 func (r *run) restartWithoutDNS(n *node) effect {
-	delay := workload.Pick(r.rng, 0, 5*time.Second, 10*time.Second)
+	delay := history.Pick(r.rng, 0, 5*time.Second, 10*time.Second)
 	fails := delay == 0 || r.rng.IntN(2) == 0
 	r.logf("  delay: %v, fails: %t", delay, fails)
 	if r.avoids(noFirstLookup) {
@@ -308,7 +308,7 @@ func (r *run) exchangeAddresses(n *node) effect {
 	if len(r.members) == 1 {
 		return skipped
 	}
-	other := workload.Pick(r.rng, without(r.members, n)...)
+	other := history.Pick(r.rng, without(r.members, n)...)
 	r.logf("  with %v", other)
 	r.crash(n, afterKill)
 	r.crash(other, afterKill)
@@ -323,7 +323,7 @@ func (r *run) connectAttackers(n *node) effect {
 	const attackers = 50
 	beginnings := []string{"", "palisade/1", "palisade/1\x01\x00\x00\x0f\xff", "\x16\x03\x01\x3f\xff\x01", "GET / HTTP/1.1\r\n"}
 	for range attackers {
-		data := []byte(workload.Pick(r.rng, beginnings...))
+		data := []byte(history.Pick(r.rng, beginnings...))
 		for range r.rng.IntN(64) {
 			data = append(data, byte(r.rng.Uint32()))
 		}
@@ -354,7 +354,7 @@ func (r *run) silenceGroup(*node) effect {
 // loseMessageType drops one type of Raft message to or from n. A lossy link would rarely
 // drop all of them and deliver the rest.
 func (r *run) loseMessageType(n *node) effect {
-	lost := workload.Pick(r.rng,
+	lost := history.Pick(r.rng,
 		raftpb.Replicate, raftpb.ReplicateResp, raftpb.Heartbeat, raftpb.HeartbeatResp, raftpb.Propose, raftpb.ReadIndex,
 		raftpb.RequestPreVoteResp, raftpb.RequestVoteResp, raftpb.TimeoutNow)
 	r.logf("  %v", lost)
@@ -407,8 +407,8 @@ func onLink(apply func(*run, link)) func(*run, *node) effect {
 		if len(peers) == 0 {
 			peers = r.clients
 		}
-		peer := workload.Pick(r.rng, peers...)
-		l := workload.Pick(r.rng, link{n.address, peer.address}, link{peer.address, n.address})
+		peer := history.Pick(r.rng, peers...)
+		l := history.Pick(r.rng, link{n.address, peer.address}, link{peer.address, n.address})
 		r.logf("  from %s to %s", l.from, l.to)
 		apply(r, l)
 		return affects(n, peer)
@@ -530,7 +530,7 @@ func (r *run) injectAll(round plannedRound) (first effect) {
 			r.inject(f, stepping)
 		default:
 			// Short gaps let a fault interrupt what the previous one has started.
-			r.sleep(r.upTo(workload.Pick(r.rng, 20*r.LinkDelay, 3*r.ElectionTimeout)))
+			r.sleep(r.upTo(history.Pick(r.rng, 20*r.LinkDelay, 3*r.ElectionTimeout)))
 			r.inject(f, nil)
 		}
 		r.healthy = false
@@ -555,7 +555,7 @@ func (r *run) inject(f plannedFault, stepping *node) effect {
 		r.logf("fault %d, %v: skipped", f.number, k)
 		return skipped
 	}
-	n := workload.Pick(r.rng, candidates...)
+	n := history.Pick(r.rng, candidates...)
 	favored := r.rng.IntN(3) > 0
 	if favored && slices.Contains(candidates, stepping) {
 		n = stepping
@@ -590,7 +590,7 @@ func (r *run) outage() time.Duration {
 	short := r.upTo(r.TTL / 2)
 	nearTTL := r.TTL*2/3 + r.upTo(r.TTL/3)
 	long := r.upTo(3 * r.TTL)
-	return workload.Pick(r.rng, short, nearTTL, nearTTL, long)
+	return history.Pick(r.rng, short, nearTTL, nearTTL, long)
 }
 
 // heal ends all faults and restarts the nodes that are down.

@@ -14,7 +14,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
 	"github.com/palisade-go/palisade/statemachine"
@@ -60,7 +60,7 @@ var misuses = []misuse{
 	{"another session", (*faultyConn).useOtherSession},
 	{"control command", inBatch(func(c *faultyConn, b *statemachine.Batch) {
 		lease := statemachine.LeaseID{Session: b.Session, Seq: 1}
-		b.Commands = append(b.Commands, workload.Pick[statemachine.Command](c.rng,
+		b.Commands = append(b.Commands, history.Pick[statemachine.Command](c.rng,
 			statemachine.Expire{Session: b.Session, LastBatch: b.Number, TTL: c.r.TTL},
 			statemachine.ExpireMaxHold{Lease: lease},
 			statemachine.AdvanceTimer{Timer: statemachine.Timer{Lease: lease, Token: 1, Kind: statemachine.TimerMinHold}},
@@ -107,25 +107,25 @@ var misuses = []misuse{
 		return err == nil && wire.Decode(frame, &response) == nil && response.ID == 1
 	}},
 	{"service for members", func(c *faultyConn) bool {
-		service := workload.Pick(c.rng, protocol.ServiceRaft, protocol.ServiceSnapshot, protocol.ServiceReports)
+		service := history.Pick(c.rng, protocol.ServiceRaft, protocol.ServiceSnapshot, protocol.ServiceReports)
 		_, _, err := c.endpoint.Dial(c.ctx, c.address, service, nil)
 		return err == nil
 	}},
 	{"flood of watches", (*faultyConn).floodWatches},
 	{"flood of reads", (*faultyConn).floodReads},
 	{"unknown group", func(c *faultyConn) bool {
-		c.Attach(statemachine.GroupID(workload.Pick(c.rng, 0, c.Cluster.Groups+1)))
+		c.Attach(statemachine.GroupID(history.Pick(c.rng, 0, c.Cluster.Groups+1)))
 		return c.responds()
 	}},
 	{"oversized query", func(c *faultyConn) bool {
-		_, err := c.Query(c.ctx, c.group, workload.Pick(c.rng,
+		_, err := c.Query(c.ctx, c.group, history.Pick(c.rng,
 			protocol.Query{Key: &protocol.KeyQuery{Key: strings.Repeat("k", statemachine.MaxKeyBytes+1)}},
 			protocol.Query{List: &protocol.ListQuery{Limit: protocol.MaxPageItems + 1}},
 		))
 		return err == nil
 	}},
 	{"membership change", func(c *faultyConn) bool {
-		change := workload.Pick(c.rng, catalog.Change{Op: catalog.OpResize, Size: maxMembers}, catalog.Change{Op: catalog.OpRemove, Node: c.Node})
+		change := history.Pick(c.rng, catalog.Change{Op: catalog.OpResize, Size: maxMembers}, catalog.Change{Op: catalog.OpRemove, Node: c.Node})
 		change.ID = c.rng.Uint64()
 		change.By = "node 1"
 		return c.permitted(protocol.AdminRequest{Change: change})
@@ -184,8 +184,8 @@ func (r *run) startFaultyClient() (stop func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for wait.Sleep(ctx, workload.UpTo(r.faulty.rng, r.TTL/4)) {
-			r.faulty.step(ctx, workload.Pick(r.faulty.rng, addresses...))
+		for wait.Sleep(ctx, history.UpTo(r.faulty.rng, r.TTL/4)) {
+			r.faulty.step(ctx, history.Pick(r.faulty.rng, addresses...))
 		}
 	}()
 	return func() {
@@ -209,7 +209,7 @@ func (f *faultyClient) step(ctx context.Context, address string) {
 		return
 	}
 	c.checkRecoveryWait()
-	m := workload.Pick(f.rng, misuses...)
+	m := history.Pick(f.rng, misuses...)
 	f.r.reached.add("misuse: "+m.name, 1)
 	if m.try(c) {
 		f.r.report(fmt.Sprintf("%s accepted a misuse: %s", address, m.name))
@@ -308,7 +308,7 @@ func (c *faultyConn) checkReads() {
 		c.clusters[c.Cluster.ID] = seen
 	}
 	highest := seen.indexes[c.group]
-	q := workload.Pick(c.rng, protocol.Query{MinIndex: highest}, protocol.Query{Linearizable: true})
+	q := history.Pick(c.rng, protocol.Query{MinIndex: highest}, protocol.Query{Linearizable: true})
 	start := time.Now()
 	result, err := c.Query(c.ctx, c.group, q)
 	if err != nil {
@@ -438,10 +438,10 @@ func (c *faultyConn) encode(b statemachine.Batch) []byte {
 
 // tooShort returns a nonzero duration below the shortest TTL that any cluster allows.
 func (c *faultyConn) tooShort() time.Duration {
-	return workload.Pick(c.rng, -time.Second, 1, protocol.MinTTL(protocol.MinElectionTimeout)-1)
+	return history.Pick(c.rng, -time.Second, 1, protocol.MinTTL(protocol.MinElectionTimeout)-1)
 }
 
 // above returns a duration above limit.
 func (c *faultyConn) above(limit time.Duration) time.Duration {
-	return limit + workload.Pick(c.rng, 1, limit)
+	return limit + history.Pick(c.rng, 1, limit)
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -37,7 +37,7 @@ func (c *faultyConn) floodWatches() bool {
 // had returned before it began.
 func (c *faultyConn) floodReads() bool {
 	const readersPerMember, readsEach, renewals = 8, 16, 8
-	other := c.dial(c.ctx, workload.Pick(c.rng, c.addresses...), c.group, false)
+	other := c.dial(c.ctx, history.Pick(c.rng, c.addresses...), c.group, false)
 	if other == nil {
 		return false
 	}

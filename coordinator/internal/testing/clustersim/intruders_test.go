@@ -10,8 +10,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport"
@@ -21,7 +21,7 @@ import (
 
 // storedState returns the identity that a member has stored.
 func (r *run) storedState(n *node) datadir.State {
-	s, err := forge.ReadState(n.Dir)
+	s, err := protocoltest.ReadState(n.Dir)
 	require.NoError(r.t, err)
 	return s
 }
@@ -45,13 +45,13 @@ func (r *run) expectSameDirectories() func() {
 // runCopies starts copies of the disks of one member, of some or of all, at other addresses.
 // Each must stop and keep its data. An original may then restart while they are still there.
 func (r *run) runCopies(*node) effect {
-	originals := workload.Shuffled(r.rng, r.activeMembers())[:workload.Pick(r.rng, 1, 1+r.rng.IntN(r.size), r.size)]
+	originals := history.Shuffled(r.rng, r.activeMembers())[:history.Pick(r.rng, 1, 1+r.rng.IntN(r.size), r.size)]
 	const (
 		unchanged       = "the same settings"
 		ownSeeds        = "each other as seeds"
 		originalAddress = "the addresses of the originals"
 	)
-	configured := workload.Pick(r.rng, unchanged, ownSeeds, originalAddress)
+	configured := history.Pick(r.rng, unchanged, ownSeeds, originalAddress)
 	if configured == originalAddress && r.size == 1 && r.avoids(soleMemberCopied) {
 		configured = unchanged
 	}
@@ -115,9 +115,9 @@ func (r *run) forgeMessages(n *node) effect {
 
 	c := r.storedState(n).Catalog
 	for _, m := range r.members {
-		require.NoError(r.t, forge.SendCatalog(r.ctx, fromUnknown, m.address, forge.Superseding(c)))
+		require.NoError(r.t, protocoltest.SendCatalog(r.ctx, fromUnknown, m.address, protocoltest.SupersedingCatalog(c)))
 		if r.size > 1 || !r.avoids(soleMemberForgery) {
-			require.NoError(r.t, forge.SendCatalog(r.ctx, fromUnknown, m.address, forge.Replacing(c)))
+			require.NoError(r.t, protocoltest.SendCatalog(r.ctx, fromUnknown, m.address, protocoltest.ReplacingCatalog(c)))
 		}
 	}
 	return effect{checkReaction: check}

@@ -16,7 +16,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -35,7 +34,7 @@ func (r *run) jumpWallClock(n *node) effect {
 	if r.Ephemeral && r.avoids(lossWithCounterAhead) && (!r.singleFault || r.size == 1) {
 		return skipped
 	}
-	jump := workload.Pick(r.rng, -50*year, -year, -time.Hour, time.Minute, year, 200*year)
+	jump := history.Pick(r.rng, -50*year, -year, -time.Hour, time.Minute, year, 200*year)
 	r.logf("  by %v", jump)
 	n.SetFaults(func(f *testcluster.Faults) { f.WallJump = jump })
 	return affects()
@@ -89,7 +88,7 @@ func (r *run) loseData() {
 func (r *run) clockIsAhead() bool {
 	const exchangeTime = 15 * time.Second
 	time.Sleep(exchangeTime)
-	for _, tag := range workload.KeyPerGroup("free", r.members[0].process.Controls.Groups()) {
+	for _, tag := range history.KeyPerGroup("free", r.members[0].process.Controls.Groups()) {
 		lease := r.acquire(r.admin.process, tag+"counter"+r.admin.process.Name)
 		require.NoError(r.t, lease.Release(r.ctx))
 		if lease.Token() > token.Token(clock.TokenAt(time.Now().Add(testcluster.TokenClockOffset+2*maxWallSkew))) {
@@ -139,7 +138,7 @@ func (r *run) splitHistory() {
 	r.reconfigure()
 	r.processes = r.size // a spare would replace the stale member
 	r.checkProgress()
-	shuffled := workload.Shuffled(r.rng, r.members)
+	shuffled := history.Shuffled(r.rng, r.members)
 	third, copied, stale := shuffled[0], shuffled[1], shuffled[2]
 	r.logf("split the history: copy %v, stop %v, pause %v", copied, stale, third)
 	synctest.Wait() // see copyDisk
@@ -234,7 +233,7 @@ func (r *run) recoverFromConflict() {
 	if r.countConflicts() == r.conflicts {
 		return
 	}
-	operator := workload.Pick(r.rng, r.members...).process.Coordinator
+	operator := history.Pick(r.rng, r.members...).process.Coordinator
 	problem := admin.DescribeLocal(operator).Members[0].Problem
 	if problem == "" {
 		return // a replica that found the conflict was in the copy, which has been replaced

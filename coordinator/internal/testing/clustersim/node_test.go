@@ -16,8 +16,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -56,7 +56,7 @@ func (n *node) String() string {
 
 // process is one start of a node.
 type process struct {
-	*workload.Process
+	*history.Process
 	*instance
 	// Coordinator is that of both embedded types.
 	Coordinator      *coordinator.Coordinator
@@ -134,7 +134,7 @@ func (r *run) start(n *node) { require.NoError(r.t, r.tryStart(n), "start %v", n
 func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	r.starts++
 	p := &process{instance: n.NewProcess(n.address), layout: r.layout(), startedAt: time.Now(), exiting: make(chan struct{})}
-	p.Process = &workload.Process{
+	p.Process = &history.Process{
 		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, WaitRunning: p.WaitResumed, Report: r.report,
 		TTL: r.TTL, MinTTL: protocol.MinTTL(r.ElectionTimeout), MaxTTL: r.maxTTL(), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
 		CertificateExpires: !n.Faults().CertificateExpires.IsZero(),
@@ -200,7 +200,7 @@ func (r *run) startWorkers(p *process) {
 	var ctx context.Context
 	ctx, p.cancelWorkers = context.WithCancel(context.Background())
 	for range r.Workers {
-		w := &workload.Worker{
+		w := &history.Worker{
 			Process: p.Process, Rand: r.newRand(),
 			Keys: r.keys, Client: r.recorder.Client(p.Coordinator), Register: &r.register,
 		}
@@ -210,7 +210,7 @@ func (r *run) startWorkers(p *process) {
 			}
 		})
 	}
-	watched := workload.Pick(r.rng, r.keys.Watched...)
+	watched := history.Pick(r.rng, r.keys.Watched...)
 	p.workers.Go(func() { p.Watch(ctx, watched) })
 }
 

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -30,15 +30,15 @@ func (r *run) overload(*node) effect {
 	for _, n := range r.nodes() { // on a client, this only shows that the fault lasts
 		n.SetFaults(func(f *testcluster.Faults) { f.LogBytesPerSecond = int(callBytes / commitTime.Seconds()) })
 	}
-	callers := workload.Shuffled(r.rng, r.members)[:min(len(r.members), maxMemberCallers)]
-	callers = filter(append(callers, workload.Pick(r.rng, r.clients...)), (*node).running)
-	tag := workload.Pick(r.rng, r.freeTags...)
+	callers := history.Shuffled(r.rng, r.members)[:min(len(r.members), maxMemberCallers)]
+	callers = filter(append(callers, history.Pick(r.rng, r.clients...)), (*node).running)
+	tag := history.Pick(r.rng, r.freeTags...)
 	r.logf("  from %v", callers)
 
 	end := time.Now().Add(2 * r.TTL)
 	metadata := coordinator.WithMetadata(strings.Repeat("m", statemachine.MaxMetadataBytes))
 	var granted atomic.Int64 // in the second TTL
-	acquire := workload.Pick(r.rng, (*coordinator.Coordinator).Acquire, (*coordinator.Coordinator).TryAcquire)
+	acquire := history.Pick(r.rng, (*coordinator.Coordinator).Acquire, (*coordinator.Coordinator).TryAcquire)
 	call := func(p *process, key string) {
 		ctx, cancel := context.WithTimeout(r.ctx, r.TTL/3)
 		defer cancel()

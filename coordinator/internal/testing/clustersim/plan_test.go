@@ -10,7 +10,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
 
@@ -39,7 +39,7 @@ type settings struct {
 	Zones                              int // 0 if the members have none
 	Workers                            int // per process
 	ElectionTimeout, TTL               time.Duration
-	Pace                               time.Duration // see workload.Process
+	Pace                               time.Duration // see history.Process
 	LinkDelay                          time.Duration // the longest on a healthy link
 	WriteDelay                         time.Duration // the longest on a healthy disk
 	SnapshotEntries                    uint64        // 0 selects the production interval
@@ -71,9 +71,9 @@ func newPlan(in input) (p plan, err error) {
 	}
 	if kinds == nil {
 		// A run with few kinds of fault repeats and combines them more often.
-		kinds = workload.Shuffled(rng, faultKinds)[:2+rng.IntN(len(faultKinds)-1)]
+		kinds = history.Shuffled(rng, faultKinds)[:2+rng.IntN(len(faultKinds)-1)]
 		for range 1 + len(kinds)/3 {
-			kinds = append(kinds, workload.Pick(rng, deploymentFaults...))
+			kinds = append(kinds, history.Pick(rng, deploymentFaults...))
 		}
 		kinds = append(kinds, rollout)
 	}
@@ -131,7 +131,7 @@ func parseNames[T any](list string, all []T) (values []T, err error) {
 // known which processes must keep working.
 func pickFaults(rng *rand.Rand, kinds []faultKind) []faultKind {
 	const maxFurtherFaults = 4
-	faults := []faultKind{workload.Pick(rng, kinds...)}
+	faults := []faultKind{history.Pick(rng, kinds...)}
 	further := slices.DeleteFunc(slices.Clone(kinds), func(k faultKind) bool { return k.target == healthyCluster })
 	changes := slices.DeleteFunc(slices.Clone(kinds), func(k faultKind) bool { return !k.changesMembership() })
 	if len(further) == 0 || rng.IntN(2) == 0 {
@@ -143,9 +143,9 @@ func pickFaults(rng *rand.Rand, kinds []faultKind) []faultKind {
 		}
 		// Few kinds change the membership, so two of them would otherwise rarely meet.
 		if slices.ContainsFunc(faults, faultKind.changesMembership) && rng.IntN(2) == 0 {
-			faults = append(faults, workload.Pick(rng, changes...))
+			faults = append(faults, history.Pick(rng, changes...))
 		} else {
-			faults = append(faults, workload.Pick(rng, further...))
+			faults = append(faults, history.Pick(rng, further...))
 		}
 	}
 	return faults
@@ -176,27 +176,27 @@ func (p plan) roundCount() int {
 func newSettings(rng *rand.Rand) settings {
 	const defaultTTLElections = coordinator.DefaultTTL / member.DefaultElectionTimeout
 	p := settings{
-		Members:         workload.Pick(rng, 1, 1, 1, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6, maxMembers),
-		Spares:          workload.Pick(rng, 0, 0, 1, 2, maxSpares),
+		Members:         history.Pick(rng, 1, 1, 1, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6, maxMembers),
+		Spares:          history.Pick(rng, 0, 0, 1, 2, maxSpares),
 		Clients:         1 + rng.IntN(3),
-		Groups:          workload.Pick(rng, 1, 1, 2, 2, 3, member.DefaultGroups, member.DefaultGroups, member.DefaultGroups),
+		Groups:          history.Pick(rng, 1, 1, 2, 2, 3, member.DefaultGroups, member.DefaultGroups, member.DefaultGroups),
 		Workers:         1 + rng.IntN(2),
-		ElectionTimeout: workload.Pick(rng, time.Second, time.Second, 2*time.Second, 5*time.Second),
-		LinkDelay:       workload.Pick(rng, time.Millisecond, time.Millisecond, 20*time.Millisecond),
-		WriteDelay:      workload.Pick(rng, 100*time.Microsecond, 5*time.Millisecond),
-		SnapshotEntries: workload.Pick[uint64](rng, 30, 200, 0),
+		ElectionTimeout: history.Pick(rng, time.Second, time.Second, 2*time.Second, 5*time.Second),
+		LinkDelay:       history.Pick(rng, time.Millisecond, time.Millisecond, 20*time.Millisecond),
+		WriteDelay:      history.Pick(rng, 100*time.Microsecond, 5*time.Millisecond),
+		SnapshotEntries: history.Pick[uint64](rng, 30, 200, 0),
 	}
 	p.TLS = rng.IntN(3) == 0
 	if rng.IntN(20) == 0 {
-		p.Groups = workload.Pick(rng, 8, 16, 32)
+		p.Groups = history.Pick(rng, 8, 16, 32)
 	}
-	p.Replicas = workload.Pick(rng, 0, 3, 3, 5)
+	p.Replicas = history.Pick(rng, 0, 3, 3, 5)
 	if p.Replicas > p.Members {
 		p.Replicas = 0
 	}
-	p.Zones = workload.Pick(rng, 0, 0, 2, 3, 3, 4)
+	p.Zones = history.Pick(rng, 0, 0, 2, 3, 3, 4)
 	p.TTL = defaultTTLElections * p.ElectionTimeout
-	p.Pace = p.TTL / workload.Pick[time.Duration](rng, 3, 10, 30)
+	p.Pace = p.TTL / history.Pick[time.Duration](rng, 3, 10, 30)
 	// Every call costs real time on every replica, so large clusters get slower workers.
 	const smallLoad = 15 // five workers and three replicas
 	load := (p.Members + p.Spares + p.Clients) * p.Workers * cmp.Or(p.Replicas, p.Members)

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -111,7 +111,7 @@ func acquireBeyondPolicy(c *faultyConn) bool {
 	a.Wait = true
 	other := a.Claims[0]
 	a.Claims[0].Key = c.r.freeTags[c.group-1] + restrictedName
-	workload.Pick(c.rng,
+	history.Pick(c.rng,
 		func() { a.Claims = []statemachine.Claim{other} },
 		func() { a.Claims = []statemachine.Claim{other, a.Claims[0]} },
 		func() { a.TTL++ },

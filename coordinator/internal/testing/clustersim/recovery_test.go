@@ -13,15 +13,15 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 )
 
 // This file has the recoveries that the admin client orders, and the checks of the automatic ones.
 
 // recoverCluster wipes some members and spares other than survivor, and has the cluster recovered.
 func (r *run) recoverCluster(survivor *node) effect {
-	lost := workload.Shuffled(r.rng, without(r.members, survivor))
+	lost := history.Shuffled(r.rng, without(r.members, survivor))
 	lost = lost[:r.rng.IntN(len(lost)+1)]
 	if len(lost) > 0 && r.avoidsLoss() {
 		lost = nil
@@ -73,7 +73,7 @@ func (r *run) recover() {
 	}
 	if r.size > 1 && r.rng.IntN(3) == 0 {
 		r.size = minSize
-		r.Replicas = workload.Pick(r.rng, 0, minSize)
+		r.Replicas = history.Pick(r.rng, 0, minSize)
 	}
 	r.reconfigure()
 	r.logf("recover with %+v", r.layout())
@@ -102,8 +102,8 @@ func (r *run) interruptRecovery(plan *admin.RecoveryPlan) {
 	ctx, cancel := context.WithCancel(r.ctx)
 	done := make(chan error, 1)
 	go func() { done <- plan.Execute(ctx, nil) }()
-	time.Sleep(r.upTo(workload.Pick(r.rng, delaysUntilBootstrap*r.LinkDelay, 3*r.ElectionTimeout)))
-	n := workload.Pick(r.rng, r.members...)
+	time.Sleep(r.upTo(history.Pick(r.rng, delaysUntilBootstrap*r.LinkDelay, 3*r.ElectionTimeout)))
+	n := history.Pick(r.rng, r.members...)
 	r.crash(n, afterPowerLoss)
 	cancel()
 	r.logf("  crashed %v during the recovery: %v", n, <-done)
@@ -120,7 +120,7 @@ func (r *run) checkHeals() {
 	start := time.Now()
 	c := r.admin.process.Coordinator
 	r.within(r.healingTimeout(), "grant locks again without a command", func(ctx context.Context) error {
-		set, err := c.AcquireAll(ctx, workload.KeyPerGroup("healed", r.Groups))
+		set, err := c.AcquireAll(ctx, history.KeyPerGroup("healed", r.Groups))
 		if err != nil {
 			return err
 		}
@@ -171,7 +171,7 @@ func (r *run) checkRetirement(n *node) {
 	running := map[catalog.StoreID]bool{}
 	clusters := map[catalog.ClusterID]*catalog.Catalog{}
 	for p, dir := range r.directories.Range {
-		state, _ := forge.ReadState(dir.(string)) // a client has none
+		state, _ := protocoltest.ReadState(dir.(string)) // a client has none
 		c := state.Catalog
 		if c == nil {
 			continue

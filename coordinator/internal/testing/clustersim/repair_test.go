@@ -13,7 +13,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 )
 
 // This file has the faults that automatic repair and zones must handle, and the checks of the
@@ -204,7 +204,7 @@ func (r *run) unmountVolumes(n *node) effect {
 	}
 	victims := []*node{n}
 	if r.rng.IntN(2) == 0 {
-		victims = append(victims, workload.Pick(r.rng, without(r.members, n)...))
+		victims = append(victims, history.Pick(r.rng, without(r.members, n)...))
 	}
 	needed := stopsGroup(r.checkPlacement(r.activeMembers()), victims)
 	r.logf("  volumes of %v, needed for a quorum: %t", victims, needed)

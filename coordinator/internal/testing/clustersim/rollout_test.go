@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 )
 
 // rollOutWithoutDisks restarts each member and spare with an empty disk, as a rolling update with ephemeral
@@ -14,7 +14,7 @@ func (r *run) rollOutWithoutDisks(*node) effect {
 	if r.size == 1 {
 		return skipped
 	}
-	for _, n := range workload.Shuffled(r.rng, r.members) {
+	for _, n := range history.Shuffled(r.rng, r.members) {
 		r.logf("  restart %v", n)
 		if r.rng.IntN(2) == 0 {
 			r.close(n)

@@ -18,7 +18,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -57,11 +56,11 @@ type run struct {
 	changes        sync.WaitGroup // the goroutines of run.change
 	pendingChanges atomic.Int64   // membership requests that the cluster has not recorded
 
-	keys      workload.Keys
+	keys      history.Keys
 	freeTags  []string // hash tags that no worker uses, one in each group
 	recorder  *history.Recorder
 	register  register
-	counters  workload.Counters
+	counters  history.Counters
 	losses    []history.Instant // when the cluster lost acknowledged state; see loseData
 	split     atomic.Bool       // logs may conflict; see splitHistory
 	conflicts int               // log records of conflicts that split histories explain
@@ -92,9 +91,9 @@ func simulate(t *testing.T, in input, dir string, res *result) {
 	require.NoError(t, err)
 	rng := newRand(in.seed, 1)
 	r := &run{plan: p, rng: rng, clockRand: newRand(in.seed, 2), dir: dir, reached: newCoverage()}
-	tags := workload.Shuffled(rng, workload.KeyPerGroup("key", r.Groups))
-	r.keys = workload.NewKeys(tags[:min(len(tags), maxWorkloadGroups)], 0)
-	r.freeTags = workload.KeyPerGroup("free", 2*r.Groups)[:r.Groups] // they keep their groups if a recovery doubles the number
+	tags := history.Shuffled(rng, history.KeyPerGroup("key", r.Groups))
+	r.keys = history.NewKeys(tags[:min(len(tags), maxWorkloadGroups)], 0)
+	r.freeTags = history.KeyPerGroup("free", 2*r.Groups)[:r.Groups] // they keep their groups if a recovery doubles the number
 	defer r.finish(t, res)
 
 	seedCrypto(t, in.runtimeSeed())
@@ -199,7 +198,7 @@ func (r *run) round(planned plannedRound) {
 		if effect.checkReaction != nil {
 			effect.checkReaction()
 		}
-		r.checkAcquires(workload.Pick(r.rng, unaffected...))
+		r.checkAcquires(history.Pick(r.rng, unaffected...))
 		r.checkWatches(watches, unaffected)
 	}
 
@@ -221,7 +220,7 @@ func (r *run) busy() bool {
 func (r *run) nodes() []*node { return slices.Concat(r.members, r.clients) }
 
 // upTo returns a random duration in [0, d).
-func (r *run) upTo(d time.Duration) time.Duration { return workload.UpTo(r.rng, d) }
+func (r *run) upTo(d time.Duration) time.Duration { return history.UpTo(r.rng, d) }
 
 func (r *run) logf(format string, args ...any) {
 	line := time.Now().UTC().Format("15:04:05.000 ") + fmt.Sprintf(format, args...)

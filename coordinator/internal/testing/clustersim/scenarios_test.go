@@ -11,7 +11,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/token"
 )
@@ -58,7 +58,7 @@ const scenariosPerRound = 4
 
 // startScenarios starts a few scenarios of different kinds.
 func (r *run) startScenarios() {
-	for _, kind := range workload.Shuffled(r.rng, scenarioKinds)[:scenariosPerRound] {
+	for _, kind := range history.Shuffled(r.rng, scenarioKinds)[:scenariosPerRound] {
 		s := r.newScenario(kind.name)
 		if kind.shutsDown {
 			s.subject = r.startExtraClient()
@@ -78,10 +78,10 @@ func (r *run) newScenario(name string) *scenario {
 	running := filter(r.nodes(), (*node).running)
 	s := &scenario{
 		r: r, name: name, rng: r.newRand(), admin: r.admin.process,
-		subject: workload.Pick(r.rng, running...).process,
-		other:   workload.Pick(r.rng, running...).process,
+		subject: history.Pick(r.rng, running...).process,
+		other:   history.Pick(r.rng, running...).process,
 	}
-	s.memberAddress = workload.Pick(r.rng, r.members...).address
+	s.memberAddress = history.Pick(r.rng, r.members...).address
 	s.key, s.laterKey = r.pickKeyPair(name)
 	return s
 }
@@ -145,7 +145,7 @@ func (s *scenario) String() string {
 	return fmt.Sprintf("scenario %q of %s and %s on %q", s.name, s.subject.Name, s.other.Name, s.key)
 }
 
-func (s *scenario) sleepUpTo(d time.Duration) { wait.Sleep(s.r.ctx, workload.UpTo(s.rng, d)) }
+func (s *scenario) sleepUpTo(d time.Duration) { wait.Sleep(s.r.ctx, history.UpTo(s.rng, d)) }
 
 func (s *scenario) reportf(format string, args ...any) {
 	if s.r.ctx.Err() == nil { // otherwise the run has failed, and is stopping its processes
@@ -162,10 +162,10 @@ var errHolderPanic = errors.New("the holder panics")
 // to the next holder. The subject holds the key in Do, with a lock-delay and a minimum hold,
 // and the admin waits for it. interrupt runs on another goroutine during the hold.
 func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
-	lockDelay := 1 + workload.UpTo(s.rng, s.r.TTL/2)
-	minHold := 1 + workload.UpTo(s.rng, workload.Pick(s.rng, time.Millisecond, s.r.TTL))
+	lockDelay := 1 + history.UpTo(s.rng, s.r.TTL/2)
+	minHold := 1 + history.UpTo(s.rng, history.Pick(s.rng, time.Millisecond, s.r.TTL))
 	panics := s.rng.IntN(3) == 0
-	interruptAfter := workload.UpTo(s.rng, s.r.TTL/2)
+	interruptAfter := history.UpTo(s.rng, s.r.TTL/2)
 	var (
 		wg          sync.WaitGroup
 		next        token.Token
@@ -174,7 +174,7 @@ func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 		nextAt      time.Time
 	)
 	holder := func(_ context.Context, lease *coordinator.Lease) error {
-		holding, cancel := context.WithTimeout(s.r.ctx, workload.UpTo(s.rng, 2*s.r.TTL))
+		holding, cancel := context.WithTimeout(s.r.ctx, history.UpTo(s.rng, 2*s.r.TTL))
 		defer cancel()
 		wg.Go(func() {
 			if successor, err := s.admin.Coordinator.Acquire(s.r.ctx, s.key); err == nil {
@@ -258,7 +258,7 @@ func (s *scenario) tryIdleKey() {
 	if err != nil || lease.Release(s.r.ctx) != nil {
 		return
 	}
-	s.sleepUpTo(workload.Pick(s.rng, s.r.LinkDelay, s.r.TTL))
+	s.sleepUpTo(history.Pick(s.rng, s.r.LinkDelay, s.r.TTL))
 	lease, err = s.other.Coordinator.TryAcquire(s.r.ctx, s.key)
 	if err == nil {
 		s.checked()
@@ -363,7 +363,7 @@ func (s *scenario) cancelCalls() {
 	check := func(name string, call func(context.Context)) {
 		ctx, cancel := context.WithCancel(s.r.ctx)
 		defer cancel()
-		limit := workload.UpTo(s.rng, s.r.WriteDelay/2) // less than a commit
+		limit := history.UpTo(s.rng, s.r.WriteDelay/2) // less than a commit
 		defer time.AfterFunc(limit, cancel).Stop()
 		start := time.Now()
 		call(ctx)

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 )
 
 // silenceLeaders isolates the leader of a group several times while another process has requests.
@@ -16,7 +16,7 @@ func (r *run) silenceLeaders(*node) effect {
 	const silences = 3
 	var affected []*node
 	for range silences {
-		group := workload.Pick(r.rng, r.admin.process.Coordinator.Status().Groups...)
+		group := history.Pick(r.rng, r.admin.process.Coordinator.Status().Groups...)
 		i := slices.IndexFunc(r.members, func(n *node) bool { return n.leads(group.Group) })
 		if i < 0 {
 			continue
@@ -26,7 +26,7 @@ func (r *run) silenceLeaders(*node) effect {
 		duration := r.upTo(r.ElectionTimeout / 2)
 		r.logf("  %v for %v", leader, duration)
 		r.network.Isolate(leader.address)
-		r.writeWithoutWaiting(workload.Pick(r.rng, without(r.nodes(), leader)...))
+		r.writeWithoutWaiting(history.Pick(r.rng, without(r.nodes(), leader)...))
 		time.Sleep(duration)
 		if slices.ContainsFunc(without(r.members, leader), func(n *node) bool { return n.leads(group.Group) }) {
 			r.reached.add("silent leaders replaced early", 1)

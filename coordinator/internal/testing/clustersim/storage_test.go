@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
 
@@ -44,7 +44,7 @@ func (r *run) failStorage(n *node) effect {
 	if mayBeAlone && r.avoids(soleStorageFailure) {
 		return skipped
 	}
-	f := workload.Pick(r.rng, storageFaults...)
+	f := history.Pick(r.rng, storageFaults...)
 	r.logf("  %s", f.Name)
 	n.process.StorageFault.Store(f)
 	return effect{checkReaction: func() { r.checkStorageFailure(n) }}
@@ -57,7 +57,7 @@ func (r *run) failStorageBriefly(*node) effect {
 		return skipped
 	}
 	const faultTime = 2 * time.Second
-	for _, n := range workload.Shuffled(r.rng, r.activeMembers())[:r.size/2+1] {
+	for _, n := range history.Shuffled(r.rng, r.activeMembers())[:r.size/2+1] {
 		n.process.StorageFault.Store(storageFaults[0])
 		time.Sleep(faultTime)
 		n.process.StorageFault.Store(&testcluster.StorageFault{}) // not nil, for stopFailedMembers

@@ -26,9 +26,9 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
@@ -366,7 +366,7 @@ func TestPowerLoss_KeepsAcknowledgedState(t *testing.T) {
 				}
 				next = i + stride
 				survivals := []syscallfault.Survival{syscallfault.Synced, syscallfault.Prefix, syscallfault.Scattered}
-				for _, survival := range workload.Shuffled(rng, survivals)[:testutil.ByTier(0, 1, len(survivals))] {
+				for _, survival := range history.Shuffled(rng, survivals)[:testutil.ByTier(0, 1, len(survivals))] {
 					byNode := slices.Repeat([]syscallfault.Survival{syscallfault.All}, tc.nodes)
 					for _, id := range tc.victims {
 						byNode[id-1] = survival
@@ -449,7 +449,7 @@ func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sw
 	stride := testutil.ByTier(0, max(1, calls/samples), 1)
 	for fault.At = 1 + rng.IntN(stride); ; fault.At += stride {
 		if fault.Errno = syscall.EIO; fault.Only == syscallfault.Sync { // other operations wait for space
-			fault.Errno = workload.Pick(rng, syscall.EIO, syscall.ENOSPC)
+			fault.Errno = history.Pick(rng, syscall.EIO, syscall.ENOSPC)
 		}
 		tr := runTraced(t, 1, fault)
 		if len(tr.failed) == 0 {
@@ -474,7 +474,7 @@ func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sw
 				result.unsafe = append(result.unsafe, desc)
 			}
 		}
-		tr.final.requireRecovery(nil, desc, workload.Pick(rng, syscallfault.Synced, syscallfault.Synced, syscallfault.All))
+		tr.final.requireRecovery(nil, desc, history.Pick(rng, syscallfault.Synced, syscallfault.Synced, syscallfault.All))
 	}
 	t.Logf("%d errors, %d faults ignored", result.errors, result.ignored)
 	require.Greater(t, result.errors+result.ignored, samples/2)

@@ -13,13 +13,13 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // logFiles returns the files of the Raft log store in dir that match a pattern.
 func logFiles(t *testing.T, dir, pattern string) []string {
-	paths, err := filepath.Glob(filepath.Join(forge.Store(dir), "raft", "replicas", "*", "raftlog", pattern))
+	paths, err := filepath.Glob(filepath.Join(protocoltest.StorePath(dir), "raft", "replicas", "*", "raftlog", pattern))
 	require.NoError(t, err)
 	return paths
 }

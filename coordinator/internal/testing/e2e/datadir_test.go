@@ -16,7 +16,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
 
@@ -79,7 +79,7 @@ func TestOpen_LocksDataDirectory(t *testing.T) {
 func TestOpen_LateFailureStopsRaft(t *testing.T) {
 	integration(t)
 	cfg := member.Config{Dir: t.TempDir(), Size: 1, Groups: 2}
-	obstacle := func() string { return filepath.Join(forge.Store(cfg.Dir), "identity.json.new") }
+	obstacle := func() string { return filepath.Join(protocoltest.StorePath(cfg.Dir), "identity.json.new") }
 	var checks atomic.Int32
 	var once sync.Once
 	ctx := testContext(t)

@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -119,7 +119,7 @@ func (n *nemesis) pickMember() (id nodeID, ok bool) {
 	if len(ids) == 0 {
 		return 0, false
 	}
-	id = workload.Pick(n.rng, ids...)
+	id = history.Pick(n.rng, ids...)
 	n.logf("the member is node %d", id)
 	return id, true
 }
@@ -177,7 +177,7 @@ func (n *nemesis) replaceAfter(destroy func(dir string)) fault {
 // loseMajority restarts most or all nodes with empty data directories. Unless each group keeps a majority
 // of its stores, the nodes must start another cluster by themselves.
 func (n *nemesis) loseMajority() fault {
-	ids := workload.Shuffled(n.rng, n.healthy())
+	ids := history.Shuffled(n.rng, n.healthy())
 	_, err := os.Stat(n.ballastPath())
 	if diskFull := err == nil; diskFull || len(ids) < n.replicas() {
 		return noFault
@@ -196,11 +196,11 @@ func (n *nemesis) inBackground(call *rpc.Call) fault {
 }
 
 // victim picks a healthy node.
-func (n *nemesis) victim() nodeID { return workload.Pick(n.rng, n.healthy()...) }
+func (n *nemesis) victim() nodeID { return history.Pick(n.rng, n.healthy()...) }
 
 // restart starts nodes. Their workers start once all faults are healed.
 func (n *nemesis) restart(ids ...nodeID) {
-	n.start(workload.Shuffled(n.rng, ids)...)
+	n.start(history.Shuffled(n.rng, ids)...)
 	n.restarted = append(n.restarted, ids...)
 }
 
@@ -268,7 +268,7 @@ func (n *nemesis) pauseNodes(d time.Duration, ids ...nodeID) fault {
 	}
 	wait.Sleep(n.ctx, d)
 	return fault{heal: func() {
-		for i, id := range workload.Shuffled(n.rng, ids) {
+		for i, id := range history.Shuffled(n.rng, ids) {
 			if i > 0 {
 				wait.Sleep(n.ctx, n.randomTTLs(0, 0.1))
 			}
@@ -302,7 +302,7 @@ func (n *nemesis) pauseLong() fault {
 }
 
 func (n *nemesis) rollingRestart() fault {
-	for _, id := range workload.Shuffled(n.rng, n.targets) {
+	for _, id := range history.Shuffled(n.rng, n.targets) {
 		n.stop("Shutdown", id)
 		n.start(id)
 		n.startWorkers(id)
@@ -345,8 +345,8 @@ func disruptNode(a action) func(*nemesis) fault {
 // time it omits those from clients to a member, which then stays reachable but
 // cannot serve them.
 func (n *nemesis) randomNodeProxies() (proxies []*proxy) {
-	id := workload.Pick(n.rng, n.targets...)
-	for _, peer := range workload.Pick(n.rng, n.ids, n.all()) {
+	id := history.Pick(n.rng, n.targets...)
+	for _, peer := range history.Pick(n.rng, n.ids, n.all()) {
 		proxies = append(proxies, n.proxies[link{id, peer}], n.proxies[link{peer, id}])
 	}
 	return slices.DeleteFunc(proxies, func(p *proxy) bool { return p == nil })
@@ -354,7 +354,7 @@ func (n *nemesis) randomNodeProxies() (proxies []*proxy) {
 
 // partitionClient disconnects a client from one or two members.
 func (n *nemesis) partitionClient() fault {
-	return disrupt(workload.Pick(n.rng, stall, discard), workload.Shuffled(n.rng, n.randomNodeProxies())[:1+n.rng.IntN(2)]...)
+	return disrupt(history.Pick(n.rng, stall, discard), history.Shuffled(n.rng, n.randomNodeProxies())[:1+n.rng.IntN(2)]...)
 }
 
 // stallClientReplies lets a client's proposals commit but withholds the results.
@@ -369,19 +369,19 @@ func (n *nemesis) abandonConnections() fault {
 }
 
 func (n *nemesis) partitionOneWay() fault {
-	ids := workload.Shuffled(n.rng, n.ids)
+	ids := history.Shuffled(n.rng, n.ids)
 	return disrupt(stall, n.proxies[link{ids[0], ids[1]}])
 }
 
 func (n *nemesis) partitionTwoWay() fault {
-	ids := workload.Shuffled(n.rng, n.ids)
+	ids := history.Shuffled(n.rng, n.ids)
 	return disrupt(stall, n.proxies[link{ids[0], ids[1]}], n.proxies[link{ids[1], ids[0]}])
 }
 
 // stallReplies withholds the replies on connections that one member dials. Raft
 // connections have replies only in the handshake, so it first resets them.
 func (n *nemesis) stallReplies() fault {
-	ids := workload.Shuffled(n.rng, n.ids)
+	ids := history.Shuffled(n.rng, n.ids)
 	proxies := []*proxy{n.proxies[link{ids[0], ids[1]}], n.proxies[link{ids[0], ids[2]}]}
 	disrupt(reset, proxies...)
 	return setModes(mode{}, mode{action: stall}, proxies...)
@@ -400,7 +400,7 @@ func (n *nemesis) flap() fault {
 	proxies := n.randomNodeProxies()
 	hadEffect := false
 	for range 3 + n.rng.IntN(5) {
-		f := disrupt(workload.Pick(n.rng, stall, reset), proxies...)
+		f := disrupt(history.Pick(n.rng, stall, reset), proxies...)
 		wait.Sleep(n.ctx, n.randomTTLs(0.01, 0.1))
 		f.heal()
 		wait.Sleep(n.ctx, n.randomTTLs(0.01, 0.1))

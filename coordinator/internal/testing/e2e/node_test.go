@@ -26,7 +26,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/observe"
@@ -56,7 +56,7 @@ type Node struct {
 	observed http.Handler                  // nil without NodeConfig.Observed
 	pool     *workerPool                   // nil unless workers are running
 	leases   map[string]*coordinator.Lease // from Acquire
-	counters workload.Counters
+	counters history.Counters
 	fresh    atomic.Uint64 // keys locked because of NodeConfig.FreshKeys
 }
 
@@ -298,7 +298,7 @@ func (n *Node) Acquire(key string, tok *token.Token) error {
 func (n *Node) RenewSessions(Empty, *Empty) error {
 	ctx, cancel := waitContext()
 	defer cancel()
-	set, err := n.coord.AcquireAll(ctx, workload.KeyPerGroup("renew", n.config.Groups), coordinator.WithTTL(cmp.Or(n.config.MaxTTL, longTTL)))
+	set, err := n.coord.AcquireAll(ctx, history.KeyPerGroup("renew", n.config.Groups), coordinator.WithTTL(cmp.Or(n.config.MaxTTL, longTTL)))
 	if err != nil {
 		return err
 	}

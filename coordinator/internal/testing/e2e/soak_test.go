@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
@@ -52,7 +52,7 @@ func TestSoak(t *testing.T) {
 	c.startAdmin()
 	var samples []usage
 	for time.Since(n.started) < *soakTime {
-		for _, k := range workload.Shuffled(n.rng, kinds) {
+		for _, k := range history.Shuffled(n.rng, kinds) {
 			if time.Since(n.started) >= *soakTime {
 				break
 			}

@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/admin"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -120,7 +120,7 @@ func TestStorageFailure_DamagedFiles(t *testing.T) {
 		f := diskFixture{c, newCanaries(c, c.ids...)}
 		snapshots := func() uint64 { return c.sample(1).Counters["snapshots created"] }
 		testutil.Poll(t, "snapshots", func() bool { return snapshots() >= 3 })
-		files := fileKinds(forge.Store(c.dataDir(1)))
+		files := fileKinds(protocoltest.StorePath(c.dataDir(1)))
 		for _, path := range files[tr.kind] {
 			if err := damages[tr.damage](path); !os.IsNotExist(err) {
 				require.NoError(t, err)
@@ -148,7 +148,7 @@ func TestStorageFailure_DamagedFiles(t *testing.T) {
 			trials = append(trials, trial{kind, damage})
 		}
 	}
-	for _, tr := range workload.Shuffled(newRand(t), trials)[:testutil.ByTier(0, 1, len(trials))] {
+	for _, tr := range history.Shuffled(newRand(t), trials)[:testutil.ByTier(0, 1, len(trials))] {
 		t.Run(tr.damage+" "+strings.ReplaceAll(tr.kind, "/", " "), func(t *testing.T) { run(t, tr) })
 	}
 }
@@ -158,9 +158,9 @@ var storageFaults = []faultKind{{name: "disk error", inject: (*nemesis).failDisk
 // failDisk makes the writes of a member fail. Its workers keep running through the other members until
 // the fault is healed by a restart.
 func (n *nemesis) failDisk() fault {
-	id := workload.Pick(n.rng, n.withReplicas(n.healthy())...)
+	id := history.Pick(n.rng, n.withReplicas(n.healthy())...)
 	p := n.running[id]
-	p.call("FailWrites", workload.Pick(n.rng, syscall.EIO, syscall.EROFS), nil)
+	p.call("FailWrites", history.Pick(n.rng, syscall.EIO, syscall.EROFS), nil)
 	n.logf("node %d: %s", id, n.waitStorageErr(id))
 	n.waitForWrites(id)
 	return fault{settle: func() { // another fault may have paused the process until then

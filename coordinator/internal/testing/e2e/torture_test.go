@@ -21,7 +21,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
@@ -109,7 +108,7 @@ func newNemesis(ctx context.Context, c *cluster) *nemesis {
 func (n *nemesis) runEachFault(nodeFaults []faultKind) {
 	rounds := make([][]faultKind, max(len(nodeFaults), len(networkFaults), len(clientFaults)))
 	for _, kinds := range [][]faultKind{nodeFaults, membershipChanges, networkFaults, clientFaults} {
-		for i, k := range workload.Shuffled(n.rng, kinds) {
+		for i, k := range history.Shuffled(n.rng, kinds) {
 			rounds[i] = append(rounds[i], k)
 		}
 	}
@@ -137,14 +136,14 @@ func (n *nemesis) runRandomFaults(nodeFaults []faultKind) {
 			kinds = n.pickFaults(nodeFaults)
 		}
 		if len(kinds) == 0 || n.rng.IntN(3) > 0 {
-			kinds = append(kinds, workload.Pick(n.rng, clientFaults...))
+			kinds = append(kinds, history.Pick(n.rng, clientFaults...))
 		}
 		if n.rng.IntN(2) == 0 {
 			at := n.rng.IntN(len(kinds) + 1)
 			if kinds[0].needsHealthy {
 				at = max(at, 1)
 			}
-			kinds = slices.Insert(kinds, at, workload.Pick(n.rng, membershipChanges...))
+			kinds = slices.Insert(kinds, at, history.Pick(n.rng, membershipChanges...))
 		}
 		n.runRound(outage, kinds...)
 	}
@@ -153,19 +152,19 @@ func (n *nemesis) runRandomFaults(nodeFaults []faultKind) {
 // pickFaults picks up to two network faults and up to two node faults.
 func (n *nemesis) pickFaults(nodeFaults []faultKind) (kinds []faultKind) {
 	for range n.rng.IntN(3) {
-		kinds = append(kinds, workload.Pick(n.rng, networkFaults...))
+		kinds = append(kinds, history.Pick(n.rng, networkFaults...))
 	}
 	if len(kinds) > 0 && n.rng.IntN(3) == 0 {
 		return kinds
 	}
-	first, second := workload.Pick(n.rng, nodeFaults...), workload.Pick(n.rng, nodeFaults...)
+	first, second := history.Pick(n.rng, nodeFaults...), history.Pick(n.rng, nodeFaults...)
 	if first.needsHealthy {
 		return slices.Insert(kinds, 0, first)
 	}
 	if !second.needsHealthy && n.rng.IntN(2) == 0 {
 		kinds = append(kinds, second)
 	}
-	return workload.Shuffled(n.rng, append(kinds, first))
+	return history.Shuffled(n.rng, append(kinds, first))
 }
 
 // runRound injects faults in order, waits for the outage to pass and heals them
@@ -259,7 +258,7 @@ func (n *nemesis) termSum() (sum uint64) {
 }
 
 func (n *nemesis) count(records []history.Record) {
-	workload.CountFeatures(n.features, records)
+	history.CountFeatures(n.features, records)
 	for _, r := range records {
 		kind := string(r.Kind)
 		if len(r.Keys) > 1 {

@@ -15,18 +15,17 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/token"
 )
 
 // workerPool runs the workers of one node, inside the child process.
 type workerPool struct {
-	*workload.Process // its name starts with its role
-	node              *Node
-	workers           []*worker
-	journal           *journal
-	resume            chan struct{} // closed by ResumeWorkers
+	*history.Process // its name starts with its role
+	node             *Node
+	workers          []*worker
+	journal          *journal
+	resume           chan struct{} // closed by ResumeWorkers
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -39,7 +38,7 @@ type journal struct {
 	file     *os.File
 	round    int
 	keys     []string // one in each group
-	workload workload.Keys
+	workload history.Keys
 
 	stopWatches context.CancelFunc
 }
@@ -57,8 +56,8 @@ func (p *workerPool) openJournal(round int) error {
 		return err
 	}
 	j := &journal{Recorder: history.NewJournal(file, p.Name+" "), file: file, round: round}
-	j.keys = workload.KeyPerGroup(fmt.Sprint(round), p.node.config.Groups)
-	j.workload = workload.NewKeys(j.keys, round)
+	j.keys = history.KeyPerGroup(fmt.Sprint(round), p.node.config.Groups)
+	j.workload = history.NewKeys(j.keys, round)
 	var ctx context.Context
 	ctx, j.stopWatches = context.WithCancel(p.ctx)
 	if p.node.config.AllFeatures {
@@ -114,7 +113,7 @@ func (n *Node) StartWorkers(load Workload, _ *Empty) error {
 	if n.config.Client {
 		role = "client"
 	}
-	p := &workerPool{node: n, Process: &workload.Process{
+	p := &workerPool{node: n, Process: &history.Process{
 		Name: fmt.Sprintf("%s%d.%d", role, n.config.ID, os.Getpid()), Coordinator: n.coord,
 		Counters: &n.counters, WaitRunning: func() {}, Report: n.report,
 		TTL: n.config.TTL, MinTTL: 4 * n.config.ElectionTimeout, Pace: 10 * time.Millisecond,
@@ -126,7 +125,7 @@ func (n *Node) StartWorkers(load Workload, _ *Empty) error {
 	}
 	for i := range n.config.Workers {
 		w := &worker{
-			Worker: workload.Worker{Process: p.Process, Rand: rand.New(rand.NewPCG(load.Seed, uint64(i)))},
+			Worker: history.Worker{Process: p.Process, Rand: rand.New(rand.NewPCG(load.Seed, uint64(i)))},
 			pool:   p, index: i, tasks: make(chan func(), 1), cancelStep: func() {},
 		}
 		w.switchJournal(p.journal)
@@ -179,7 +178,7 @@ func (n *Node) SwitchRound(round int, _ *Empty) error {
 func (n *Node) AcquireInEveryGroup(Empty, *Empty) error {
 	pause := n.pool.newPause()
 	return n.pool.run(n.pool.workers, func(w *worker, reply func(error)) {
-		for _, key := range workload.Shuffled(w.Rand, w.journal.keys) {
+		for _, key := range history.Shuffled(w.Rand, w.journal.keys) {
 			lease, err := w.acquireWithRetry(key)
 			if err != nil {
 				reply(err)
@@ -228,7 +227,7 @@ func (n *Node) ResumeWorkers(Empty, *Empty) error {
 
 // worker is a goroutine that takes random steps unless the pool gives it a task.
 type worker struct {
-	workload.Worker
+	history.Worker
 	pool    *workerPool
 	index   int
 	tasks   chan func()
@@ -280,7 +279,7 @@ func (w *worker) acquireWithRetry(key string) (*history.Lease, error) {
 	}
 }
 
-// remoteRegister is one round of the parent's Register. It implements workload.Register.
+// remoteRegister is one round of the parent's Register. It implements history.Register.
 type remoteRegister struct {
 	node  *Node
 	round int

@@ -13,6 +13,8 @@
 //	...
 //	err = history.Check(recorder.Records(), time.Minute)
 //
+// A [Worker] makes random calls through such a client; see workload.go.
+//
 // # Checked properties
 //
 // The labels G1, G2 and so on refer to docs/guarantees.md.

@@ -19,8 +19,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -254,7 +254,7 @@ func TestMembership_ResumesAfterUnreadableStores(t *testing.T) {
 		for i, name := range []string{"identity.json", "raft", "raft"} {
 			n := c.Node(i + 1)
 			n.Kill()
-			hidden = append(hidden, filepath.Join(forge.Store(n.Dir()), name))
+			hidden = append(hidden, filepath.Join(protocoltest.StorePath(n.Dir()), name))
 			require.NoError(t, os.Rename(hidden[i], hidden[i]+".hidden"))
 			n.Restart()
 		}

@@ -10,8 +10,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -83,7 +83,7 @@ func TestLive_AfterStorageFailure(t *testing.T) {
 		c := harness.New(t, 3, harness.Layout(1, 3))
 		// failBriefly hides the store of a member until it has noticed.
 		failBriefly := func(n *harness.Node) {
-			store := forge.Store(n.Dir())
+			store := protocoltest.StorePath(n.Dir())
 			require.NoError(t, os.Rename(store, store+".hidden"))
 			c.WaitFor(t, func() bool { return n.Status().Member.StorageErr != nil })
 			require.NoError(t, os.Rename(store+".hidden", store))

@@ -20,8 +20,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -323,7 +323,7 @@ func TestRecovery_LeavesApplicationFiles(t *testing.T) {
 				cfg.Dir = dir
 			}
 		}))
-		old := forge.Store(dir)
+		old := protocoltest.StorePath(dir)
 		harness.Recover(t, c.Node(1).Coordinator(), replace)
 		require.NoError(t, c.Node(1).WaitVoter(harness.Context(t)))
 		synctest.Wait()
@@ -433,7 +433,7 @@ func TestRecovery_FailedStoreMustBeNamed(t *testing.T) {
 		spare := c.Node(c.AddNode().ID())
 		crashAndRestart(t, c) // with seeds that list the spare
 		failed := c.Node(2)
-		store := forge.Store(failed.Dir())
+		store := protocoltest.StorePath(failed.Dir())
 		require.NoError(t, os.Rename(store, store+".hidden"))
 		c.WaitFor(t, func() bool { return failed.Status().Member.StorageErr != nil })
 

@@ -1,4 +1,4 @@
-package workload
+package history
 
 import (
 	"cmp"
@@ -12,7 +12,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/token"
 )
@@ -23,7 +22,7 @@ type Worker struct {
 	*Process
 	Rand     *rand.Rand
 	Keys     Keys
-	Client   *history.Client
+	Client   *Client
 	Register Register
 }
 
@@ -111,7 +110,7 @@ func (w *Worker) lock(ctx context.Context, keys []string, opts ...coordinator.Ac
 		opts = append(opts, coordinator.WithMetadata(revocable))
 	}
 
-	var lease *history.Lease
+	var lease *Lease
 	acquire, acquireAll := w.Client.Acquire, w.Client.AcquireAll
 	if r.try {
 		acquire, acquireAll = w.Client.TryAcquire, w.Client.TryAcquireAll
@@ -167,7 +166,7 @@ func (w *Worker) expectedError(ctx context.Context, r request, err error) bool {
 
 // use is the critical section. Some of its writes deliberately skip the lease
 // check, so that only the fencing token protects the register.
-func (w *Worker) use(ctx context.Context, lease *history.Lease, keys []string, hasMaxHold bool) {
+func (w *Worker) use(ctx context.Context, lease *Lease, keys []string, hasMaxHold bool) {
 	w.WaitRunning()
 	for range 1 + w.Rand.IntN(3) {
 		if lease.Held() {
@@ -200,7 +199,7 @@ func (w *Worker) use(ctx context.Context, lease *history.Lease, keys []string, h
 
 // Access writes to each exclusive key and reads each shared key. A semaphore's tokens are
 // not fences, so it only records the validity of such a lease.
-func (w *Worker) Access(lease *history.Lease, keys ...string) {
+func (w *Worker) Access(lease *Lease, keys ...string) {
 	w.WaitRunning()
 	lease.Remaining() // records how long the keys must stay locked after a crash
 	for _, key := range keys {
@@ -215,7 +214,7 @@ func (w *Worker) Access(lease *history.Lease, keys ...string) {
 
 // checkFenced checks the error of a read or write. If the register rejects the token of
 // a lease that is still held, mutual exclusion was violated.
-func (w *Worker) checkFenced(lease *history.Lease, key string, err error) {
+func (w *Worker) checkFenced(lease *Lease, key string, err error) {
 	switch stale := errors.Is(err, token.ErrStale); {
 	case stale && lease.Held():
 		w.report("token %v of %q is stale but its lease is still held", lease.Token(key), key)
@@ -236,7 +235,7 @@ func (w *Worker) write(key string, t token.Token) error {
 }
 
 // Release releases the lease, sometimes with a timeout too short for a commit.
-func (w *Worker) Release(lease *history.Lease) {
+func (w *Worker) Release(lease *Lease) {
 	w.WaitRunning()
 	if w.Crashed.Load() {
 		return // the history must keep the validity that the lease had at the crash

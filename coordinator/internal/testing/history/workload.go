@@ -1,11 +1,4 @@
-// Package workload makes random lock calls and checks their results. The cluster
-// simulation and the torture test share it.
-//
-// Each [Worker] acquires keys, uses them to access a fenced [Register], and records its
-// calls for history.Check. It reports what a history cannot show: an error that a call
-// does not document, an invalid request that is not refused, a lease that is held although
-// its token is stale, and a Watch that goes backwards.
-package workload
+package history
 
 import (
 	"errors"
@@ -20,6 +13,14 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/token"
 )
+
+// This file makes random lock calls and checks their results. The cluster
+// simulation and the torture test share it.
+//
+// Each [Worker] acquires keys, uses them to access a fenced [Register], and records its
+// calls for Check. It reports what a history cannot show: an error that a call
+// does not document, an invalid request that is not refused, a lease that is held although
+// its token is stale, and a Watch that goes backwards.
 
 // Process is the state that the workers of one process share.
 type Process struct {

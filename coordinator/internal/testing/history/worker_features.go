@@ -1,4 +1,4 @@
-package workload
+package history
 
 import (
 	"context"
@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -204,7 +203,7 @@ func (o *watchOrder) advance(set coordinator.KeyInfo) bool {
 }
 
 // CountFeatures adds to counts the number of records that use each lock feature.
-func CountFeatures(counts map[string]uint64, records []history.Record) {
+func CountFeatures(counts map[string]uint64, records []Record) {
 	add := func(name string, matches bool) {
 		count := counts[name] // a count of zero is listed too
 		if matches {
@@ -218,7 +217,7 @@ func CountFeatures(counts map[string]uint64, records []history.Record) {
 	}
 	hasLockDelay := map[grant]bool{} // a journal lists each grant before its Ends
 	for _, r := range records {
-		granted := (r.Kind == history.Acquire || r.Kind == history.Try) && r.Outcome == history.OK
+		granted := (r.Kind == Acquire || r.Kind == Try) && r.Outcome == OK
 		has := func(mode coordinator.Mode) bool {
 			return granted && slices.ContainsFunc(r.Access, func(a coordinator.Access) bool { return a.Mode == mode })
 		}
@@ -232,11 +231,11 @@ func CountFeatures(counts map[string]uint64, records []history.Record) {
 		add("grants with a minimum hold", granted && r.MinHold > 0)
 		add("grants with a lock-delay", granted && r.LockDelay > 0)
 		add("unclean ends with a lock-delay", r.Unclean && hasLockDelay[grant{r.Keys[0], r.Tokens[0]}])
-		add("detached locks and extensions", r.Kind == history.Detach && r.Outcome == history.OK)
-		add("releases of detached locks", r.Kind == history.Release && r.Outcome == history.OK)
-		add("revocations", r.Kind == history.Revoke && r.Outcome == history.OK)
+		add("detached locks and extensions", r.Kind == Detach && r.Outcome == OK)
+		add("releases of detached locks", r.Kind == Release && r.Outcome == OK)
+		add("revocations", r.Kind == Revoke && r.Outcome == OK)
 		add("keys lost to revocation", r.Revoked)
-		add("fenced reads", r.Kind == history.Read)
+		add("fenced reads", r.Kind == Read)
 	}
 }
 

@@ -1,6 +1,4 @@
-// Package forge sends the messages with which a node that is not a member could try to stop a
-// cluster. It is for tests.
-package forge
+package protocoltest
 
 import (
 	"context"
@@ -18,8 +16,11 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// Store returns the path of the current store in a data directory, or dir itself if it has none.
-func Store(dir string) string {
+// This file sends the messages with which a node that is not a member could try to stop a
+// cluster. It is for tests.
+
+// StorePath returns the path of the current store in a data directory, or dir itself if it has none.
+func StorePath(dir string) string {
 	if stores, _ := datadir.Stores(dir); len(stores) > 0 {
 		return stores[0]
 	}
@@ -28,41 +29,41 @@ func Store(dir string) string {
 
 // ReadState returns the identity of a data directory, which may be in use.
 func ReadState(dir string) (s datadir.State, err error) {
-	data, err := os.ReadFile(filepath.Join(Store(dir), "identity.json"))
+	data, err := os.ReadFile(filepath.Join(StorePath(dir), "identity.json"))
 	if err != nil {
 		return s, err
 	}
 	return s, json.Unmarshal(data, &s)
 }
 
-// Superseding returns the catalog of a cluster that claims to be recovered from c.
-func Superseding(c *catalog.Catalog) *catalog.Catalog {
+// SupersedingCatalog returns the catalog of a cluster that claims to be recovered from c.
+func SupersedingCatalog(c *catalog.Catalog) *catalog.Catalog {
 	forged := *c
 	forged.ID++
 	forged.Generation++
 	return &forged
 }
 
-// Replacing returns a later version of c that admits none of its directories.
-func Replacing(c *catalog.Catalog) *catalog.Catalog {
+// ReplacingCatalog returns a later version of c that admits none of its directories.
+func ReplacingCatalog(c *catalog.Catalog) *catalog.Catalog {
 	const lead = 1000 // no real version catches up during a test
 	forged := *c
 	forged.Version += lead
 	forged.Members = slices.Clone(c.Members)
 	for i := range forged.Members {
-		forged.Members[i].Store = directory
+		forged.Members[i].Store = forgedStore
 	}
 	forged.Groups = slices.Clone(c.Groups)
 	for i, g := range c.Groups {
-		forged.Groups[i].Replicas = []catalog.Replica{{ID: g.Replicas[0].ID, Store: directory, Voter: true}}
+		forged.Groups[i].Replicas = []catalog.Replica{{ID: g.Replicas[0].ID, Store: forgedStore, Voter: true}}
 	}
 	return &forged
 }
 
-var directory = catalog.StoreID(strings.Repeat("f", 32))
+var forgedStore = catalog.StoreID(strings.Repeat("f", 32))
 
-// report has the keys of a request of package gossip.
-type report struct {
+// forgedReport has the keys of a request of package gossip.
+type forgedReport struct {
 	Start   datadir.Start    `cbor:"1,keyasint"`
 	Report  catalog.Report   `cbor:"2,keyasint"`
 	Catalog *catalog.Catalog `cbor:"3,keyasint"`
@@ -71,9 +72,9 @@ type report struct {
 // SendCatalog sends a report with c to a member. It returns nil once the member has responded, and so
 // has decoded it.
 func SendCatalog(ctx context.Context, from *transport.Endpoint, address string, c *catalog.Catalog) error {
-	frame, err := cbor.Marshal(report{
+	frame, err := cbor.Marshal(forgedReport{
 		Start:   datadir.Start{Incarnation: 1},
-		Report:  catalog.Report{Address: "forger:1", Store: directory, Cluster: c.ID, Version: c.Version, Generation: c.Generation},
+		Report:  catalog.Report{Address: "forger:1", Store: forgedStore, Cluster: c.ID, Version: c.Version, Generation: c.Generation},
 		Catalog: c,
 	})
 	if err != nil {
