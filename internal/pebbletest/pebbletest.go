@@ -1,5 +1,5 @@
 // Package pebbletest tests Pebble-backed stores against power loss ([CrashFS]) and
-// disk errors ([Faults], [Sweep]).
+// disk errors ([Faults]).
 //
 // Below the nightly tier, tests check a random sample of the possible failure points.
 // The -rand.seed flag repeats a sample, but not the scheduling of Pebble's goroutines.
@@ -89,29 +89,17 @@ func InSubprocess(t *testing.T) bool {
 	return false
 }
 
-// Dump returns the records with the given prefix as hexadecimal "key -> value" lines,
-// omitting the prefix.
-func Dump(t testing.TB, db *pebble.DB, prefix []byte) string {
+// Dump returns all records as hexadecimal "key -> value" lines.
+func Dump(t testing.TB, db *pebble.DB) string {
 	t.Helper()
-	var out strings.Builder
-	scan(t, db, prefix, func(key, value []byte) { fmt.Fprintf(&out, "%x -> %x\n", key[len(prefix):], value) })
-	return out.String()
-}
-
-// Keys returns the keys with the given prefix.
-func Keys(t testing.TB, db *pebble.DB, prefix []byte) (keys [][]byte) {
-	t.Helper()
-	scan(t, db, prefix, func(key, _ []byte) { keys = append(keys, bytes.Clone(key)) })
-	return keys
-}
-
-func scan(t testing.TB, db *pebble.DB, prefix []byte, fn func(key, value []byte)) {
-	iter, err := db.NewIter(&pebble.IterOptions{LowerBound: prefix})
+	iter, err := db.NewIter(nil)
 	require.NoError(t, err)
-	for ok := iter.First(); ok && bytes.HasPrefix(iter.Key(), prefix); ok = iter.Next() {
-		fn(iter.Key(), iter.Value())
+	var out strings.Builder
+	for ok := iter.First(); ok; ok = iter.Next() {
+		fmt.Fprintf(&out, "%x -> %x\n", iter.Key(), iter.Value())
 	}
 	require.NoError(t, iter.Close())
+	return out.String()
 }
 
 // Golden returns the contents of a file in testdata/golden. These files are never

@@ -1,5 +1,5 @@
 // Package pebbleutil provides the options, failure handling and record helpers
-// shared by the Pebble-backed stores, raftlog and diskstore.
+// of package raftlog, and the file systems of a member.
 //
 // Pebble reacts to a disk error by panicking, calling Logger.Fatalf or retrying
 // forever. A database from [Open] never sees a write error, and its store fails instead; see
@@ -23,7 +23,7 @@ import (
 // DBFormat is Pebble's part of the stored format.
 const DBFormat = pebble.FormatTableFormatV6
 
-// Options returns the options common to all stores.
+// Options returns the options that every use of the store needs.
 func Options(fsys vfs.FS, memTableBytes uint64) *pebble.Options {
 	opts := &pebble.Options{
 		FS:                 fsys,

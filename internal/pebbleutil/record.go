@@ -55,19 +55,6 @@ func FormatRecord(magic string, version uint16) []byte {
 	return binary.BigEndian.AppendUint16([]byte(magic), version)
 }
 
-// CheckFormatRecord returns an error wrapping sentinel unless value equals
-// FormatRecord(magic, version).
-func CheckFormatRecord(value []byte, magic string, version uint16, sentinel error) error {
-	suffix, ok := bytes.CutPrefix(value, []byte(magic))
-	if !ok || len(suffix) != 2 {
-		return fmt.Errorf("%w: found format record %.32x, want %s version %d", sentinel, value, magic, version)
-	}
-	if found := binary.BigEndian.Uint16(suffix); found != version {
-		return fmt.Errorf("%w: found version %d, want version %d", sentinel, found, version)
-	}
-	return nil
-}
-
 // ChecksumBytes is the number of bytes that AppendChecksum adds.
 const ChecksumBytes = 4
 

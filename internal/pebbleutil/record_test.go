@@ -17,15 +17,6 @@ func TestPrefixEnd(t *testing.T) {
 	require.Nil(t, PrefixEnd([]byte("\xff\xff")))
 }
 
-func TestCheckFormatRecord(t *testing.T) {
-	check := func(value string) error { return CheckFormatRecord([]byte(value), "MAGIC", 1, errSentinel) }
-	require.NoError(t, check(string(FormatRecord("MAGIC", 1))))
-	for _, value := range []string{"", "\x00\x01", "MAGIC\x00", "MAGIC\x00\x01\x00", "OTHER\x00\x01", "MAGIC\x00\x02"} {
-		require.ErrorIs(t, check(value), errSentinel, "%q", value)
-	}
-	require.ErrorContains(t, check("MAGIC\x00\x02"), "found version 2, want version 1")
-}
-
 func TestVerifyChecksum(t *testing.T) {
 	key := []byte("key")
 	record := AppendChecksum(key, []byte("value"))

@@ -32,7 +32,7 @@ func fillGolden(t *testing.T, s *Store) {
 
 func requireGolden(t *testing.T, s *Store) {
 	t.Helper()
-	require.Equal(t, string(pebbletest.Golden(t, "layout-v1.txt")), pebbletest.Dump(t, s.db, nil))
+	require.Equal(t, string(pebbletest.Golden(t, "layout-v1.txt")), pebbletest.Dump(t, s.db))
 }
 
 func TestGolden_Layout(t *testing.T) {
