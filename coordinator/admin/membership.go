@@ -25,7 +25,8 @@ var (
 //
 // If ctx is done first, the error wraps [coordinator.ErrUnavailable] and the request may still take
 // effect. After the following errors, nothing has changed:
-//   - [coordinator.ErrInvalid]: size is neither 1 nor 3 to 64, or the only member has no member.Config.Seeds.
+//   - [coordinator.ErrInvalid]: size is not valid as member.Config.Size, as when it is no multiple of
+//     member.Config.Replicas, or the only member has no member.Config.Seeds.
 //   - [ErrUnsafeChange]: size is below max(3, member.Config.Replicas); see [RecoveryOptions] for a size of 1.
 //   - [coordinator.ErrPermissionDenied]: the caller is a client without an admin certificate.
 func Resize(ctx context.Context, c *coordinator.Coordinator, size int) error {

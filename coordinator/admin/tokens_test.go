@@ -19,7 +19,7 @@ func TestRaiseTokens(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const groups = 4
 		const hour = token.Token(time.Hour / time.Microsecond)
-		c := harness.New(t, 5, harness.Layout(groups, 3), locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.MaxTTL = harness.TTL }))
+		c := harness.New(t, 6, harness.Layout(groups, 3), locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.MaxTTL = harness.TTL }))
 		ctx := harness.Context(t)
 		client := c.AddClient()
 		requireAbove := func(fence token.Token) {

@@ -100,6 +100,7 @@ type Config struct {
 	ReplaceAfter time.Duration
 
 	// Size is the number of members with which a new cluster starts: 1, or 3 to 64. The default is 3.
+	// A size above 1 must be a multiple of Replicas. If Replicas is 0, a size above 7 must be a multiple of 7.
 	// Later, admin.Resize changes it, and only a recovery returns it to 1.
 	//
 	// No spare can replace a sole member, so on ephemeral storage each of its replacements is a recovery.
@@ -129,13 +130,13 @@ type Config struct {
 	Groups int
 
 	// Replicas is the number of members that store each group: 3, 5 or 7. A group tolerates
-	// the failure of fewer than half of them. With more members than Replicas, each member
-	// carries only part of the load. The default, 0, uses every member, up to 7.
+	// the failure of fewer than half of them. The members form disjoint sets of this size, and each set
+	// stores its share of the groups. The default, 0, uses every member, up to 7.
 	Replicas int
 
 	// Zone names the failure domain of this member, such as an availability zone or a rack: up to 63
-	// letters, digits, '.', '_' or '-'. The cluster spreads the replicas of each group over as many
-	// zones as it can, and admin.Describe warns of the groups that the loss of one zone would
+	// letters, digits, '.', '_' or '-'. The cluster divides the members of each zone evenly among the
+	// sets that store the groups, and admin.Describe warns of the groups that the loss of one zone would
 	// stop. Zone may change at a restart. A member without one, the default, counts as a zone of its own.
 	Zone string
 
@@ -405,6 +406,11 @@ func (c Config) checkBootstrap(check *setting.Checker) {
 	}
 	if !catalog.ValidReplicas(c.Replicas) {
 		check.Addf("%v is %d: must be 3, 5 or 7, or 0 for every member", setting.Replicas, c.Replicas)
+	}
+	if catalog.ValidSize(c.Size) && catalog.ValidReplicas(c.Replicas) {
+		if err := catalog.CheckMultiple(c.Size, c.Replicas); err != nil {
+			check.Addf("%v is %d: %v, or change %v", setting.Size, c.Size, err, setting.Replicas)
+		}
 	}
 	if c.MaxTTL < 0 || c.MaxTTL > protocol.MaxTTL {
 		check.Addf("%v is %v: must be positive and at most %v", setting.MaxTTL, c.MaxTTL, protocol.MaxTTL)

@@ -34,7 +34,7 @@ func TestConfig_AcceptsBoundaryValues(t *testing.T) {
 	for _, c := range []Config{
 		{ElectionTimeout: 100 * time.Millisecond},
 		{ElectionTimeout: time.Minute, MaxTTL: 24 * time.Hour},
-		{Groups: 32, Replicas: 7},
+		{Groups: 32, Replicas: 7, Size: 63},
 		{Groups: 1, Listen: "127.0.0.1:1"},
 		{Listen: ":1"},
 		{Listen: "[::1]:7400"},

@@ -264,6 +264,7 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"NAME=a b":               "$NAME is",
 			"REPLACE_AFTER=1s":       "$REPLACE_AFTER is 1s: must be at least 5s",
 			"SIZE=2":                 "$SIZE is 2",
+			"SIZE=4|REPLICAS=3":      "$SIZE is 4: must be a multiple .* 3 or 6, or change $REPLICAS",
 			"SIZE=65":                "$SIZE is 65",
 			"SIZE=three":             "$SIZE .* whole number",
 		},

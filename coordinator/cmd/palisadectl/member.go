@@ -34,9 +34,10 @@ func (c *cli) memberCommand() *cobra.Command {
 	}, c.changeCommand(&cobra.Command{
 		Use:   "resize N",
 		Short: "Set the number of members",
-		Long: `Set the number of members to N, from 3 to 64. Spares become members, or surplus
-members become spares. If there are too few spares, the change waits for more
-processes. Stop surplus processes only after it has finished.`,
+		Long: `Set the number of members to N, from 3 to 64. N must be a multiple of the number
+of replicas that 'status' shows. Spares become members, or surplus members become
+spares. If there are too few spares, the change waits for more processes. Stop
+surplus processes only after it has finished.`,
 		Example: "  palisadectl member resize 5",
 		Args:    exactArgs(1),
 	}), c.changeCommand(&cobra.Command{

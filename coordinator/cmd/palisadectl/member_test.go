@@ -40,6 +40,7 @@ func TestMember_SparesAndNames(t *testing.T) {
 	awaitOutput(t, "status", 0, `Size: +3\n`, `\na +\S+ +active `, `\n1 +[abc] +[abc],[abc],[abc] `)
 	awaitOutput(t, "version", 0, `\na +\S+ +`+versionPattern)
 	expect(t, "member resize 2", exitUsage, "3 to 64")
+	expect(t, "member resize 8", exitUsage, "set it to 7 or 14")
 
 	start("d")
 	awaitOutput(t, "member list", 0, `\nd +\S+ +spare `)

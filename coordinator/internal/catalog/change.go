@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 )
@@ -77,6 +78,25 @@ func (ch Change) Check() error {
 // ValidSize reports whether a cluster may have this number of members.
 func ValidSize(size int) bool { return size == 1 || size >= minReplicas && size <= MaxMembers }
 
+// CheckMultiple returns an error unless a valid size can be divided into replica sets; see placement.go.
+// A sole member is always allowed. With a replica count of zero, so is any size up to MaxReplicas.
+func CheckMultiple(size, replicas int) error {
+	setSize := cmp.Or(replicas, min(size, MaxReplicas))
+	if size == 1 || size%setSize == 0 {
+		return nil
+	}
+	lower := size - size%setSize
+	upper := lower + setSize
+	advice := fmt.Sprintf("%d or %d", lower, upper)
+	switch {
+	case lower == 0:
+		advice = fmt.Sprint(upper)
+	case upper > MaxMembers:
+		advice = fmt.Sprint(lower)
+	}
+	return fmt.Errorf("must be a multiple of the %d replicas of each group: set it to %s", setSize, advice)
+}
+
 // ValidReplicas reports whether each group may have that many replicas. Zero means one on every member.
 func ValidReplicas(replicas int) bool { return slices.Contains([]int{0, 3, 5, 7}, replicas) }
 
@@ -114,6 +134,9 @@ func (c *Catalog) Apply(ch Change) (*Catalog, error) {
 func (c *Catalog) resize(size int) error {
 	if fewest := max(minReplicas, c.Replicas); size < fewest && size < c.Size {
 		return ErrUnsafeChange.Errorf("the cluster needs at least %d members: only `palisadectl recover --replace` goes below that", fewest)
+	}
+	if err := CheckMultiple(size, c.Replicas); err != nil {
+		return ErrInvalid.Errorf("the size is %d: %v", size, err)
 	}
 	c.Size = size
 	return nil

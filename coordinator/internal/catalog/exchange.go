@@ -27,7 +27,7 @@ func (c *Catalog) usable(r Replica) bool {
 	return m.isCandidate() && m.Store == r.Store
 }
 
-// placed returns the replica set from which the placer starts for g, in ascending order.
+// placed returns the replica set from which updateTargets starts for g, in ascending order.
 //
 // An exchange contributes one member: that of its voter if the voter is not leaving and the member
 // may keep replicas, and otherwise that of its learner. Suppose that C is down, and a learner on
@@ -190,8 +190,8 @@ func (c *Catalog) bestExchange(g Group, voters []Replica, members []Member) (bes
 // rebalance starts the exchanges that only improve the layout, unless a member is down. To limit the
 // extra load, each group and each receiving member has one at a time.
 //
-// They come to an end. updateTargets changes the targets only finitely often, because each change
-// lowers their cost or removes them. In between, each exchange lowers the number of replicas
+// They come to an end. updateTargets changes the targets only when the candidates or their zones
+// change. In between, each exchange lowers the number of replicas
 // outside their targets.
 func (c *Catalog) rebalance(reports Reports) {
 	if members := c.candidates(); count(members, reports.Running) < len(members) {
@@ -206,9 +206,10 @@ func (c *Catalog) rebalance(reports Reports) {
 			continue
 		}
 		outside := slices.DeleteFunc(g.wanted(), func(r Replica) bool { return slices.Contains(g.Target, r.ID.Node()) })
-		free := slices.DeleteFunc(c.vacant(*g, g.Target), busy)
-		// A target is spread as evenly as possible, so some exchange leaves the group as well spread.
-		if e, ok := c.bestExchange(*g, outside, free); ok && e.crowding <= 0 {
+		vacant := c.vacant(*g, g.Target)
+		best, _ := c.bestExchange(*g, outside, vacant)
+		// Wait for a busy member rather than crowd a zone more than the target requires.
+		if e, ok := c.bestExchange(*g, outside, slices.DeleteFunc(vacant, busy)); ok && e.crowding <= max(0, best.crowding) {
 			c.assign(g, e.to, e.from.ID)
 		}
 	}

@@ -13,13 +13,20 @@ import (
 )
 
 // TestExchanges_Exhaustive visits every order of a few faults, plans, catch-ups and Raft steps, in a
-// group of three among four members. The model checks its invariants at each commit. Wherever only a
+// group of three among the four members of a cluster that is growing to six.
+// The model checks its invariants at each commit. Wherever only a
 // fault could follow, an operator must be able to make the cluster converge, unless it has lost its quorum.
 //
 // A lost message is a move that is not made. Late and repeated messages are moves from an earlier
 // catalog or from earlier reports. A history can remember one such view, at any point.
 func TestExchanges_Exhaustive(t *testing.T) {
-	explore(t, &exploration{cluster: newCluster(t, 1, 4, 1, 3), faults: testutil.ByTier(1, 1, 2), mayRemember: true})
+	c := newCluster(t, 1, 3, 1, 3)
+	c.join(4)
+	c.settle()
+	explore(t, &exploration{cluster: c, faults: testutil.ByTier(1, 1, 2), mayRemember: true})
+	if testutil.ByTier(false, false, true) { // a shrink to three can then move all replicas at once
+		explore(t, &exploration{cluster: newCluster(t, 1, 6, 1, 3), faults: 1, mayRemember: true})
+	}
 }
 
 // TestSpares_Exhaustive is like TestExchanges_Exhaustive for three members and a spare. Processes can also be

@@ -36,7 +36,7 @@ type Transfer struct {
 }
 
 // BalanceLeaders returns the transfers that node should make, so that the groups of each replica
-// set have one leader, and the members lead about equally many sets.
+// set have one leader.
 //
 // A leader sends the entries of all its groups to a follower in one frame, and each member writes
 // them with one sync. If the same groups have different leaders, every member both leads and
@@ -46,35 +46,27 @@ type Transfer struct {
 // The owner of a set is the eligible member that leads the most of its groups. The lowest ID breaks a
 // tie. The others pass their groups to the owner. It then still leads the most, so members that act
 // at different times choose the same owner. A member that restarts or recovers leads nothing, and so
-// takes no set back unless the balance requires it.
-//
-// A member that has no such group to pass on may give away a whole set; see surplus.
+// takes no set back.
 func (c *Catalog) BalanceLeaders(node NodeID, reports Reports) (transfers []Transfer) {
-	var sets []ledSet
 	for _, set := range c.ReplicaSets() {
-		if s, ok := c.observe(set, reports); ok {
-			sets = append(sets, s)
+		s, ok := c.observe(set, reports)
+		if !ok {
+			continue
 		}
-	}
-	for _, s := range sets {
 		for i, group := range s.Groups {
 			if s.leaders[i] == node && s.owner != node {
 				transfers = append(transfers, Transfer{group, s.owner})
 			}
 		}
 	}
-	if len(transfers) > 0 {
-		return transfers
-	}
-	return surplus(node, sets)
+	return transfers
 }
 
 // ledSet is a replica set and what the reports say about its leaders.
 type ledSet struct {
 	ReplicaSet
-	leaders  []NodeID // of each group
-	eligible []NodeID // the members that may receive its groups
-	owner    NodeID   // the member that should lead all of them
+	leaders []NodeID // of each group
+	owner   NodeID   // the member that should lead all of them
 }
 
 // observe returns false if the set must be left alone, because no member is eligible or the leader
@@ -85,7 +77,7 @@ type ledSet struct {
 // Such a member could receive only some of the groups, and might have to return them.
 func (c *Catalog) observe(set ReplicaSet, reports Reports) (s ledSet, ok bool) {
 	s.ReplicaSet = set
-	s.eligible = slices.DeleteFunc(slices.Clone(set.Nodes), func(node NodeID) bool { return reports[node].Draining })
+	eligible := slices.DeleteFunc(slices.Clone(set.Nodes), func(node NodeID) bool { return reports[node].Draining })
 	led := map[NodeID]int{}
 	for _, group := range set.Groups {
 		g := c.Groups[group-1]
@@ -97,7 +89,7 @@ func (c *Catalog) observe(set ReplicaSet, reports Reports) (s ledSet, ok bool) {
 		led[leader]++
 		for _, r := range g.Replicas {
 			if !reports.working(group, g, r.ID) {
-				s.eligible = slices.DeleteFunc(s.eligible, func(node NodeID) bool { return node == r.ID.Node() })
+				eligible = slices.DeleteFunc(eligible, func(node NodeID) bool { return node == r.ID.Node() })
 			}
 		}
 	}
@@ -105,33 +97,9 @@ func (c *Catalog) observe(set ReplicaSet, reports Reports) (s ledSet, ok bool) {
 		s.owner = s.leaders[0] // if it is unfit, it steps down by itself
 		return s, true
 	}
-	if len(s.eligible) == 0 {
+	if len(eligible) == 0 {
 		return s, false
 	}
-	s.owner = slices.MaxFunc(s.eligible, func(a, b NodeID) int { return led[a] - led[b] })
+	s.owner = slices.MaxFunc(eligible, func(a, b NodeID) int { return led[a] - led[b] })
 	return s, true
-}
-
-// surplus returns the transfers that pass one set of node to the eligible member that owns the fewest sets,
-// if that member owns at least two fewer than node. Only a set that has one leader can move.
-func surplus(node NodeID, sets []ledSet) (transfers []Transfer) {
-	owned := map[NodeID]int{}
-	for _, s := range sets {
-		owned[s.owner]++
-	}
-	lowest := owned[node] - 1
-	for _, s := range sets {
-		shared := slices.ContainsFunc(s.leaders, func(leader NodeID) bool { return leader != node })
-		for _, to := range s.eligible {
-			if shared || owned[to] >= lowest {
-				continue
-			}
-			lowest = owned[to]
-			transfers = nil
-			for _, group := range s.Groups {
-				transfers = append(transfers, Transfer{group, to})
-			}
-		}
-	}
-	return transfers
 }

@@ -57,6 +57,7 @@ func newCluster(t testing.TB, seed uint64, members, groups, replicas int, zones 
 		t: t, rng: rand.New(rand.NewPCG(seed, 0)), disks: map[NodeID][]*disk{}, up: map[NodeID]*disk{},
 		machine: statemachine.New(statemachine.Bootstrap{Group: StorageGroup}),
 	}
+	require.NoError(t, CheckMultiple(members, replicas))
 	c.zoneOf = map[NodeID]string{}
 	for i, zone := range zones {
 		c.zoneOf[NodeID(i+1)] = zone

@@ -13,19 +13,18 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// checkReplicaSets checks that a settled cluster has few replica sets.
+// checkReplicaSets checks that a settled cluster has disjoint replica sets, as many as it can use, and
+// that the groups are divided evenly among them.
 func (c *cluster) checkReplicaSets() {
 	c.check(!slices.ContainsFunc(c.Groups, func(g Group) bool { return g.Target != nil }), "a target was not reached")
-	members := len(c.Members)
-	replicas := c.targetReplicas()
-	sets := len(c.ReplicaSets())
-	switch {
-	case len(c.zones()) > 0:
-		c.check(sets <= members+replicas, "too many replica sets")
-	case members%replicas == 0:
-		c.check(sets <= members/replicas, "the replica sets are not disjoint")
-	default:
-		c.check(sets <= min(members, members/replicas+2*replicas), "too many replica sets")
+	sets := c.ReplicaSets()
+	c.check(len(sets) == min(len(c.Groups), len(c.Members)/c.targetReplicas()), "wrong number of replica sets")
+	for i, a := range sets {
+		for _, b := range sets[:i] {
+			shared := slices.ContainsFunc(a.Nodes, func(node NodeID) bool { return slices.Contains(b.Nodes, node) })
+			c.check(!shared, "the replica sets are not disjoint")
+			c.check(max(len(a.Groups), len(b.Groups)) <= min(len(a.Groups), len(b.Groups))+1, "replicas are unbalanced")
+		}
 	}
 }
 
@@ -46,13 +45,11 @@ func TestLayout_Bootstrap(t *testing.T) {
 	}{
 		{members: 1, groups: 4, want: "[1]x4"},
 		{members: 5, groups: 4, want: "[1 2 3 4 5]x4"},
-		{members: 4, groups: 4, replicas: 3, want: "[1 2 3]x1 [1 2 4]x1 [1 3 4]x1 [2 3 4]x1"},
 		{members: 6, groups: 12, replicas: 3, want: "[1 2 3]x6 [4 5 6]x6"},
-		{members: 7, groups: 14, replicas: 3, want: "[1 2 3]x6 [4 5 6]x2 [4 5 7]x2 [4 6 7]x2 [5 6 7]x2"},
 		{members: 9, groups: 3, replicas: 3, want: "[1 2 3]x1 [4 5 6]x1 [7 8 9]x1"},
 		{members: 9, groups: 4, replicas: 3, want: "[1 2 3]x2 [4 5 6]x1 [7 8 9]x1"},
 		{members: 9, groups: 4, replicas: 3, zones: "aaabbbccc", want: "[1 4 7]x2 [2 5 8]x1 [3 6 9]x1"},
-		{members: 6, groups: 12, replicas: 3, zones: "aaaabc", want: "[1 5 6]x3 [2 5 6]x3 [3 5 6]x3 [4 5 6]x3"},
+		{members: 6, groups: 12, replicas: 3, zones: "aaaabc", want: "[1 2 6]x6 [3 4 5]x6"},
 	} {
 		c := newCluster(t, 1, tc.members, tc.groups, tc.replicas, strings.Split(tc.zones, "")...)
 		require.Equal(t, tc.want, c.describeSets())
@@ -61,10 +58,11 @@ func TestLayout_Bootstrap(t *testing.T) {
 
 // A new cluster needs no move.
 func TestLayout_BootstrapIsFinal(t *testing.T) {
-	for _, members := range []int{1, 3, 4, 5, 6, 7, 9, MaxMembers} {
+	for _, sets := range []int{1, 2, 3, 12} {
 		for _, groups := range []int{1, 4, 12, MaxGroups} {
 			for _, replicas := range []int{3, 5} {
-				c := newCluster(t, 1, members, groups, replicas)
+				members := sets * replicas
+				c := newCluster(t, 1, members, groups, replicas, strings.Split("aabacbbcaddc", "")...)
 				require.False(t, c.plan(), "%d members: %s", members, c.describeSets())
 				c.checkConverged()
 			}
@@ -88,8 +86,8 @@ func TestLayout_GrowAndShrink(t *testing.T) {
 			for _, node := range step.add {
 				c.join(node)
 			}
-			for _, node := range step.remove {
-				require.NoError(t, c.leave(node))
+			if step.remove != nil {
+				require.NoError(t, c.leave(step.remove...))
 			}
 			c.settle()
 			require.Equal(t, step.want, c.describeSets())
@@ -98,19 +96,37 @@ func TestLayout_GrowAndShrink(t *testing.T) {
 	}
 }
 
-// The counts are even and no single move helps, but there are four sets where two would do.
-func TestLayout_MergesSets(t *testing.T) {
-	c := newCluster(t, 1, 6, 4, 3)
-	for i, voters := range [][]ReplicaID{{1, 2, 3}, {1, 2, 4}, {3, 5, 6}, {4, 5, 6}} {
-		c.Groups[i] = Group{Initial: voters}
-		c.rafts[i].Voters = voters
-		for _, id := range voters {
-			c.Groups[i].Replicas = append(c.Groups[i].Replicas, Replica{ID: id, Store: c.up[id.Node()].Store, Voter: true})
-		}
-	}
+// A cluster that lacks processes for its size uses only complete sets.
+func TestLayout_GrowsByWholeSets(t *testing.T) {
+	c := newCluster(t, 1, 3, 4, 3)
+	c.join(4)
+	c.join(5)
+	c.settle()
+	require.Equal(t, "[1 2 3]x4", c.describeSets())
+	c.join(6)
 	c.settle()
 	require.Equal(t, "[1 2 3]x2 [4 5 6]x2", c.describeSets())
+}
+
+func TestLayout_SuccessorTakesAllReplicas(t *testing.T) {
+	c := newCluster(t, 1, 9, 6, 3)
+	c.startEmpty(10)
+	delete(c.up, 5)
+	c.settle()
+	c.wait(DefaultReplaceAfter)
+	c.settle()
+	require.Equal(t, "[1 2 3]x2 [4 6 10]x2 [7 8 9]x2", c.describeSets())
 	require.Equal(t, 2, c.copies)
+}
+
+// The new members are all in one zone, so the group that moves must become less well spread.
+func TestLayout_GrowsIntoOneZone(t *testing.T) {
+	c := newCluster(t, 1, 3, 2, 3, strings.Split("abcaaa", "")...)
+	for node := NodeID(4); node <= 6; node++ {
+		c.join(node)
+	}
+	c.settle()
+	c.checkConverged()
 }
 
 // Another layout is as good as the stored one. Changing to it would not be progress.
@@ -161,12 +177,12 @@ func TestLayout_RandomHistories(t *testing.T) {
 		seed = first + i
 		rng := rand.New(rand.NewPCG(seed, 2))
 		names := pick(rng, [][]string{{""}, {""}, {"a", "b"}, {"a", "b", "c"}, {"a", "b", "c", "d", ""}})
-		zones := make([]string, 30)
+		zones := make([]string, 80)
 		for j := range zones {
 			zones[j] = pick(rng, names)
 		}
 		replicas := pick(rng, []int{0, 3, 3, 3, 5})
-		members := max(3, replicas) + rng.IntN(8)
+		members := pickSize(rng, replicas, 15)
 		c := newCluster(t, seed, members, pick(rng, []int{1, 3, 4, 4, 12, 17}), replicas, zones...)
 		newest := NodeID(members)
 		settled := true
@@ -176,8 +192,14 @@ func TestLayout_RandomHistories(t *testing.T) {
 			m := pick(rng, c.Members)
 			switch op := rng.IntN(8); {
 			case op < 4:
-				newest++
-				c.join(newest)
+				for grown := c.largerSize(); len(c.candidates())+len(c.spares(c.reports())) < grown || c.Size < grown; {
+					newest++
+					c.join(newest)
+					if rng.IntN(3) == 0 {
+						c.round() // with an incomplete set
+						settled = false
+					}
+				}
 			case op < 6 && c.Size > max(minReplicas, replicas):
 				require.NoError(t, c.leave(m.ID))
 			case !settled:

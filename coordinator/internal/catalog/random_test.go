@@ -32,11 +32,16 @@ func TestRandom(t *testing.T) {
 		seed = first + i
 		rng := rand.New(rand.NewPCG(seed, 1))
 		names := pick(rng, [][]string{{""}, {""}, {"a", "b"}, {"a", "b", "c"}, {"a", "b", "c", "d", ""}})
-		zones := make([]string, 10)
+		zones := make([]string, 12)
 		for j := range zones {
 			zones[j] = pick(rng, names)
 		}
-		c := newCluster(t, seed, pick(rng, []int{1, 3, 3, 4, 5, 6, 8}), 1+rng.IntN(5), pick(rng, []int{0, 3, 3, 5}), zones...)
+		replicas := pick(rng, []int{0, 3, 3, 5})
+		members := pickSize(rng, replicas, 10)
+		if rng.IntN(7) == 0 {
+			members = 1
+		}
+		c := newCluster(t, seed, members, 1+rng.IntN(5), replicas, zones...)
 		c.runFaults(max(3, len(c.Members)) + 1 + rng.IntN(2))
 		if c.heal() {
 			c.checkConverged()
@@ -44,6 +49,27 @@ func TestRandom(t *testing.T) {
 		}
 	}
 	require.GreaterOrEqual(t, converged, n*3/4, "too many runs lost a quorum")
+}
+
+// validSizes returns the sizes above 1 that a cluster may have, in ascending order.
+func validSizes(replicas int) (sizes []int) {
+	for size := minReplicas; size <= MaxMembers; size++ {
+		if CheckMultiple(size, replicas) == nil {
+			sizes = append(sizes, size)
+		}
+	}
+	return sizes
+}
+
+// pickSize returns one of validSizes that is at most limit.
+func pickSize(rng *rand.Rand, replicas, limit int) int {
+	return pick(rng, slices.DeleteFunc(validSizes(replicas), func(size int) bool { return size > limit }))
+}
+
+// largerSize returns the next valid size.
+func (c *cluster) largerSize() int {
+	size, _ := find(validSizes(c.Replicas), func(size int) bool { return size > c.Size })
+	return size
 }
 
 // recent returns the last element of s, or sometimes an older one.
@@ -74,7 +100,7 @@ func (c *cluster) runFaults(nodes int) {
 				ch = Change{ID: ch.ID, Op: pick(c.rng, []Op{OpEnableRepair, OpEnableRepair, OpDisableRepair})}
 			}
 			if c.rng.IntN(2) == 0 {
-				ch = Change{ID: ch.ID, Op: OpResize, Size: int(node)}
+				ch = Change{ID: ch.ID, Op: OpResize, Size: pickSize(c.rng, c.Replicas, nodes+2)} // there may be too few processes
 			}
 			next, _ = cached.Apply(ch)
 		case n < 35:
@@ -176,13 +202,20 @@ func (c *cluster) join(node NodeID) {
 	c.startEmpty(node).MachineVersion = c.MachineVersion
 	c.sync()
 	if len(c.candidates())+len(c.spares(c.reports())) > c.Size {
-		require.NoError(c.t, c.change(Change{Op: OpResize, Size: max(minReplicas, c.Size+1)}))
+		require.NoError(c.t, c.change(Change{Op: OpResize, Size: c.largerSize()}))
 	}
 }
 
-// leave removes a member and lowers the size.
-func (c *cluster) leave(node NodeID) error {
-	return errors.Join(c.change(Change{Op: OpRemove, Node: node}), c.change(Change{Op: OpResize, Size: c.Size - 1}))
+// leave removes members, and lowers the size to the next valid one.
+func (c *cluster) leave(nodes ...NodeID) (err error) {
+	for _, node := range nodes {
+		err = errors.Join(err, c.change(Change{Op: OpRemove, Node: node}))
+	}
+	size := c.Size - 1
+	for size > minReplicas && CheckMultiple(size, c.Replicas) != nil {
+		size--
+	}
+	return errors.Join(err, c.change(Change{Op: OpResize, Size: size}))
 }
 
 func (c *cluster) checkConverged() {
@@ -192,11 +225,8 @@ func (c *cluster) checkConverged() {
 	for i, g := range c.rafts {
 		c.check(c.Groups[i].Stable() && len(c.Groups[i].Replicas) == target && len(g.Voters) == target && len(g.Learners) == 0, "wrong number of replicas")
 	}
-	for _, a := range s.Members {
-		c.check(a.State == StateActive, "a member is not active")
-		for _, b := range s.Members {
-			c.check(target == 1 || a.Zone != b.Zone || a.Replicas <= b.Replicas+1, "replicas are unbalanced")
-		}
+	for _, m := range s.Members {
+		c.check(m.State == StateActive, "a member is not active")
 	}
 	c.checkSpread()
 	c.checkReplicaSets()
@@ -209,26 +239,38 @@ func (c *cluster) checkConverged() {
 	c.check(needsVersion, "an upgrade is missing")
 }
 
-// checkSpread checks that no zone has two more replicas of a group than a zone with a spare member.
+// checkSpread checks that no zone has two more replicas of a group than it has of another group, or than
+// the zone of a member without replicas has of that group.
 func (c *cluster) checkSpread() {
 	zone := func(node NodeID) string { return cmp.Or(c.zones()[node], fmt.Sprint("node ", node)) }
-	for _, g := range c.Groups {
+	perZone := func(g Group) map[string]int {
 		counts := map[string]int{}
 		for _, r := range g.Replicas {
 			counts[zone(r.ID.Node())]++
 		}
+		return counts
+	}
+	for _, g := range c.Groups {
+		counts := perZone(g)
+		for _, other := range c.Groups {
+			for name, n := range perZone(other) {
+				c.check(n <= counts[name]+1, "a zone is not divided evenly among the replica sets")
+			}
+		}
 		fullest := slices.Max(slices.Collect(maps.Values(counts)))
 		for _, m := range c.Members {
-			_, has := g.In(m.Store)
-			c.check(has || fullest <= counts[zone(m.ID)]+1, "a group is not spread over the zones")
+			c.check(c.hasAnyReplica(m.ID) || fullest <= counts[zone(m.ID)]+1, "a group is not spread over the zones")
 		}
 	}
 }
 
+// largestSize is the largest valid size with MaxReplicas.
+const largestSize = MaxMembers - MaxMembers%MaxReplicas
+
 func TestPlan_GrowAndShrink(t *testing.T) {
 	for _, size := range []struct{ from, to, groups, replicas int }{
-		{1, 5, 4, 0}, {3, 4, 12, 3}, {4, 10, 8, 3}, {3, 12, 12, 3}, {6, 12, 12, 3}, {7, 20, 9, 5}, {10, 30, 31, 3},
-		{testutil.ByTier(56, 56, 7), MaxMembers, MaxGroups, testutil.ByTier(3, 3, 7)},
+		{1, 5, 4, 0}, {3, 6, 12, 3}, {3, 12, 12, 3}, {6, 12, 12, 3}, {5, 20, 9, 5}, {9, 30, 31, 3}, {7, 14, 4, 0},
+		{testutil.ByTier(56, 56, 7), largestSize, MaxGroups, MaxReplicas},
 	} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			c := newCluster(t, 1, size.from, size.groups, size.replicas)
@@ -241,8 +283,7 @@ func TestPlan_GrowAndShrink(t *testing.T) {
 			// At best, the old members keep the remainder of an even division.
 			total := size.groups * min(size.to, cmp.Or(size.replicas, MaxReplicas))
 			fewest := total/size.to*(size.to-size.from) + max(0, total%size.to-size.from)
-			// Keeping the replica sets few may take some more.
-			require.LessOrEqual(t, c.copies, fewest+fewest/8, "replicas copied")
+			require.LessOrEqual(t, c.copies, fewest, "replicas copied")
 
 			require.NoError(t, c.leave(1))
 			c.settle()
@@ -252,7 +293,7 @@ func TestPlan_GrowAndShrink(t *testing.T) {
 }
 
 func TestCatalog_Limits(t *testing.T) {
-	c := newCluster(t, 1, MaxMembers, MaxGroups, MaxReplicas)
+	c := newCluster(t, 1, largestSize, MaxGroups, MaxReplicas)
 	require.ErrorIs(t, c.change(Change{Op: OpResize, Size: MaxMembers + 1}), ErrInvalid)
 
 	// Every field has its longest value, and every replica is being replaced three times over.
@@ -266,7 +307,7 @@ func TestCatalog_Limits(t *testing.T) {
 }
 
 func BenchmarkLargestCluster(b *testing.B) {
-	c := newCluster(b, 1, MaxMembers, MaxGroups, MaxReplicas)
+	c := newCluster(b, 1, largestSize, MaxGroups, MaxReplicas)
 	c.balanceLeaders()
 	reports := c.reports()
 	for name, run := range map[string]func(){

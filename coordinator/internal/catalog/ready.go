@@ -46,7 +46,7 @@ func (c *Catalog) ReadyProblem(node NodeID, store StoreID) string {
 //
 // A process waits for a group that has too few running voters. Otherwise:
 //
-//  1. A, B and C vote in a group, and D is a fourth member. A rollout kills A, and starts E.
+//  1. A, B and C vote in a group, and D is a member without replicas. A rollout kills A, and starts E.
 //  2. E takes A's place as a member, but A's replica goes to D. E has no replica to wait for.
 //  3. The rollout kills B before D votes. C alone can never promote D.
 //

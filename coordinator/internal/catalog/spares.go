@@ -101,7 +101,15 @@ func (c *Catalog) reserved(replaced NodeID, reports Reports) int {
 }
 
 // falseFirst compares two booleans.
-func falseFirst(a, b bool) int { return rank(a) - rank(b) }
+func falseFirst(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case b:
+		return -1
+	}
+	return 1
+}
 
 // hasReturned reports whether m is being exchanged for a reason that has passed.
 func (c *Catalog) hasReturned(m Member, reports Reports) bool {

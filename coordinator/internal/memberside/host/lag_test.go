@@ -349,3 +349,20 @@ func TestElectionTimeout_RollingChange(t *testing.T) {
 		require.Empty(t, cl.nodes[1].Membership().Warnings, "a member that is down has no value")
 	})
 }
+
+// The peers must know, or they would make the member a leader again, or move replicas to it.
+func TestReport_SlowMemberIsDraining(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		slow, follower := cl.startGroup()
+		for other := range cl.nodes {
+			if other != slow {
+				cl.network.Delay(address(slow), address(other), election/8, election/8)
+				cl.network.Delay(address(other), address(slow), election/8, election/8)
+			}
+		}
+		defer cl.write(follower, election/2)() // only log writes start a measurement of the latencies
+		report := func() catalog.Report { return cl.nodes[follower].in().gate.Report(slow) }
+		cl.waitFor(func() bool { return report().Slow })
+		require.True(t, report().Draining)
+	})
+}

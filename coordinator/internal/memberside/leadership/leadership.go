@@ -48,8 +48,7 @@ const (
 	LowDisk Reason = "low disk space"
 	// Slow means that the member is persistently much slower than its peers.
 	Slow Reason = "slow"
-	// Imbalance means that another member leads more groups of the same replica set, or leads at
-	// least two replica sets fewer.
+	// Imbalance means that another member leads more groups of the same replica set.
 	Imbalance Reason = "imbalance"
 )
 

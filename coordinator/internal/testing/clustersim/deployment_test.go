@@ -533,7 +533,7 @@ func (r *run) resize(*node) effect {
 	if r.pendingChanges.Load() > 0 {
 		return skipped // two requests could commit in either order
 	}
-	size := max(minSize+r.rng.IntN(3), r.Replicas)
+	size := validSize(minSize+r.rng.IntN(3), r.Replicas)
 	r.logf("  to %d members", size)
 	r.size = size
 	r.processes = max(r.processes, size)

@@ -172,6 +172,15 @@ func (p plan) roundCount() int {
 	return 6
 }
 
+// validSize rounds size up to a multiple of replicas, or down if that exceeds maxMembers.
+func validSize(size, replicas int) int {
+	if replicas == 0 {
+		return size
+	}
+	sets := (size + replicas - 1) / replicas
+	return replicas * min(sets, maxMembers/replicas)
+}
+
 // newSettings favors small layouts, which reach the same paths in less real time.
 func newSettings(rng *rand.Rand) settings {
 	const defaultTTLElections = coordinator.DefaultTTL / member.DefaultElectionTimeout
@@ -194,6 +203,7 @@ func newSettings(rng *rand.Rand) settings {
 	if p.Replicas > p.Members {
 		p.Replicas = 0
 	}
+	p.Members = validSize(p.Members, p.Replicas)
 	p.Zones = history.Pick(rng, 0, 0, 2, 3, 3, 4)
 	p.TTL = defaultTTLElections * p.ElectionTimeout
 	p.Pace = p.TTL / history.Pick[time.Duration](rng, 3, 10, 30)

@@ -58,6 +58,7 @@ func (r *run) placementError(info admin.Cluster, members []*node) error {
 		}
 	}
 	load := map[*node]int{}
+	var spreads []map[string]int // the voters of each group by zone
 	for _, g := range info.Groups {
 		voters := votersAmong(g, members)
 		if len(voters) != r.replicaCount() || len(g.Voters) != r.replicaCount() {
@@ -68,17 +69,33 @@ func (r *run) placementError(info admin.Cluster, members []*node) error {
 			perZone[n.failureDomain()]++
 			load[n]++
 		}
-		fullest := slices.Max(slices.Collect(maps.Values(perZone)))
+		spreads = append(spreads, perZone)
+	}
+	if want := min(len(members), len(info.Groups)*r.replicaCount()); len(load) != want {
+		return fmt.Errorf("%d members have replicas, want %d", len(load), want)
+	}
+	for i, g := range info.Groups {
+		for j, other := range info.Groups {
+			if len(votersAmong(g, votersAmong(other, members)))%r.replicaCount() != 0 {
+				return fmt.Errorf("the replica sets %v and %v overlap", g.Voters, other.Voters)
+			}
+			for zone, voters := range spreads[i] {
+				if voters > spreads[j][zone]+1 {
+					return fmt.Errorf("group %d is spread as %v, but group %d as %v", g.Group, spreads[i], other.Group, spreads[j])
+				}
+			}
+		}
+		fullest := slices.Max(slices.Collect(maps.Values(spreads[i])))
 		for _, n := range members {
-			if !slices.Contains(voters, n) && fullest > perZone[n.failureDomain()]+1 {
-				return fmt.Errorf("group %d is spread as %v, although %v in %s could take a replica", g.Group, perZone, n, n.failureDomain())
+			if load[n] == 0 && fullest > spreads[i][n.failureDomain()]+1 {
+				return fmt.Errorf("group %d is spread as %v, although %v in %s could take a replica", g.Group, spreads[i], n, n.failureDomain())
 			}
 		}
 	}
 	for _, a := range members {
 		for _, b := range members {
-			if a.zone == b.zone && load[a] > load[b]+1 {
-				return fmt.Errorf("%v has %d replicas, but %v in the same zone has %d", a, load[a], b, load[b])
+			if load[a] > load[b]+1 {
+				return fmt.Errorf("%v has %d replicas, but %v has %d", a, load[a], b, load[b])
 			}
 		}
 	}

@@ -106,7 +106,7 @@ func (n *nemesis) ensureSpare() {
 
 // changeSize alternates between three members and four. More would cost too much CPU time.
 func (n *nemesis) changeSize() fault {
-	if n.size > n.replicas() {
+	if n.size > member.DefaultSize {
 		return n.inBackground(n.resize(n.size - 1))
 	}
 	n.ensureSpare()

@@ -44,7 +44,7 @@ func TestTorture(t *testing.T) {
 	c.config.TTL, c.config.ElectionTimeout = *tortureTTL, *tortureTTL/4
 	c.addClient()
 	c.addClient()
-	c.config.Replicas, c.config.Workers = 3, 3
+	c.config.Workers = 3
 	c.config.ReplaceAfter = catalog.ReplaceElections * c.config.ElectionTimeout // so that long faults cause exchanges
 	c.config.Ephemeral = true
 	c.config.MaxTTL = 3 * c.config.TTL // each new cluster waits for this long

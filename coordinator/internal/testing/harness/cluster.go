@@ -91,15 +91,19 @@ func (c *Cluster) AddClientAs(name string, changes ...func(*coordinator.ClientCo
 	return &Node{c.Cluster.AddClientAs(name, slices.Insert(changes, 0, withTTL)...), c}
 }
 
-// AddMember starts a spare, and raises the size by one, but at least to three. It does not wait for its replicas.
-func (c *Cluster) AddMember(t testing.TB, operator *coordinator.Coordinator) *Node {
+// AddMembers starts count spares, and raises the size by as many. It does not wait for their replicas.
+func (c *Cluster) AddMembers(t testing.TB, operator *coordinator.Coordinator, count int) {
 	t.Helper()
-	n := c.AddNode()
+	var added []*coordinator.Coordinator
+	for range count {
+		added = append(added, c.AddNode().Coordinator())
+	}
 	cluster, err := admin.Describe(Context(t), operator)
 	require.NoError(t, err)
-	require.NoError(t, admin.Resize(Context(t), operator, max(cluster.Size+1, member.DefaultSize)))
-	c.WaitFor(t, func() bool { return n.Coordinator().Status().Member.Admitted })
-	return &Node{n, c}
+	require.NoError(t, admin.Resize(Context(t), operator, cluster.Size+count))
+	for _, n := range added {
+		c.WaitFor(t, func() bool { return n.Status().Member.Admitted })
+	}
 }
 
 // Nodes returns all members in order of ID.

@@ -23,7 +23,7 @@ func TestMembership_AddMemberOverSlowLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const leases = 1000
 		const bytesPerSecond = 125_000 // 1 Mbit/s
-		c := harness.New(t, 3, harness.Layout(1, 5), locktest.WithSnapshotEntries(harness.SnapshotEntries))
+		c := harness.New(t, 3, harness.Layout(1, 0), locktest.WithSnapshotEntries(harness.SnapshotEntries))
 		operator := c.Node(1).Coordinator()
 		metadata := strings.Repeat("m", 1000)
 		for i := range leases {

@@ -142,7 +142,7 @@ func TestColdStart_CallsWithoutDeadlineFailIfClusterIsDown(t *testing.T) {
 // The first member has no replica of the group, and the others' names take long to resolve.
 func TestColdStart_FirstUseOfGroupWaitsForConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newNamedCluster(t, 4, harness.Layout(4, 3))
+		c := newNamedCluster(t, 6, harness.Layout(4, 3))
 		c.start(0)
 		cluster, err := admin.Describe(harness.Context(t), c.Node(1).Coordinator())
 		require.NoError(t, err)

@@ -109,14 +109,13 @@ func TestLeaders_SharedByReplicaSet(t *testing.T) {
 	})
 }
 
-// Four members have four replica sets, so the balance would give one to the slow member.
-func TestLeaders_SlowMemberGetsNoSet(t *testing.T) {
+func TestLeaders_SlowMemberStepsDown(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 4, harness.Layout(4, 3), locktest.WithLeaderBalancing())
+		c := harness.New(t, 3, harness.Layout(1, 0), locktest.WithLeaderBalancing())
 		setDelay := func(d time.Duration) {
-			for other := 2; other <= 4; other++ {
+			for other := 2; other <= 3; other++ {
 				c.Delay(1, other, d, d)
 				c.Delay(other, 1, d, d)
 			}
@@ -145,9 +144,6 @@ func TestLeaders_SlowMemberGetsNoSet(t *testing.T) {
 			require.NoError(t, ctx.Err(), "node 1 did not recover")
 			work()
 		}
-		waitCluster(t, c.Node(2).Coordinator(), func(info admin.Cluster) bool {
-			return !slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.Leaders != 1 })
-		})
 	})
 }
 
@@ -158,9 +154,7 @@ func TestLeaders_GrowToDisjointSets(t *testing.T) {
 		client := c.AddClient()
 		lease := client.Acquire(t, c.KeyIn(6, "key"))
 		for _, sets := range []int{2, 3} {
-			for range 3 {
-				c.AddMember(t, client.Coordinator())
-			}
+			c.AddMembers(t, client.Coordinator(), 3)
 			require.NoError(t, admin.WaitReconciled(harness.Context(t), client.Coordinator()))
 			waitCluster(t, client.Coordinator(), func(info admin.Cluster) bool {
 				leaders := 0

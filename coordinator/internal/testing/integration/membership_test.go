@@ -379,11 +379,11 @@ func TestReplicas_SpreadAsMembersChange(t *testing.T) {
 		}
 		waitBalanced := func() {
 			waitCluster(t, operator, func(info admin.Cluster) bool {
-				return len(info.Pending) == 0 && len(info.Members) == 4 &&
-					!slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.Replicas != 3 || m.Leaders != 1 })
+				return len(info.Pending) == 0 && len(info.Members) == 6 &&
+					!slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.Replicas != 2 || m.Leaders == 1 })
 			})
 		}
-		c.AddMember(t, operator)
+		c.AddMembers(t, operator, 3)
 		waitBalanced()
 		c.AddNode()
 		require.NoError(t, admin.RemoveMember(harness.Context(t), operator, 1))

@@ -117,7 +117,7 @@ func TestQuota_OnlyTheFaultyNameIsRefused(t *testing.T) {
 func TestClients_CountsAllGroupsAndMembers(t *testing.T) {
 	runInBubble(t, "usage", func(t *testing.T) {
 		// Each member stores only some of the groups.
-		c := harness.New(t, 4, harness.Layout(4, 3))
+		c := harness.New(t, 6, harness.Layout(4, 3))
 		app := c.AddClientAs("app").Coordinator()
 		const leases = 20
 		for i := range leases {
