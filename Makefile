@@ -1,6 +1,6 @@
 # Every target is a step of .ci/run; see docs/testing.md.
-STEPS := test lint simulation decoders integration modules portable api consumer \
-	nightly nightly_tests nightly_e2e sweeps long_simulation replay torture soak containers fuzz lint_modules mutation
+STEPS := test lint api simulation integration postgres \
+	nightly race modules portable consumer nightly_tests nightly_e2e sweeps long_simulation replay torture soak containers fuzz lint_modules mutation
 
 .PHONY: check $(STEPS)
 

@@ -14,7 +14,7 @@ permissions:
 jobs:
   check:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 20
     steps:
       - uses: actions/checkout@v5
         with:
@@ -23,7 +23,7 @@ jobs:
         with:
           go-version: "1.26"
           cache-dependency-path: "**/go.sum"
-      - uses: mamba-org/setup-micromamba@v2 # for SeaweedFS
+      - uses: mamba-org/setup-micromamba@v2 # for golangci-lint
       - run: bash .ci/run
 
   nightly:
@@ -34,13 +34,14 @@ jobs:
       fail-fast: false
       matrix:
         # The same list as nightly_steps in .ci/run.
-        step: [nightly_tests, nightly_e2e, sweeps, long_simulation, replay, torture, soak, containers, fuzz, lint_modules, "mutation:1/2", "mutation:2/2"]
+        step: [race, modules, portable, consumer, nightly_tests, nightly_e2e, sweeps, long_simulation, replay, torture, soak, containers, fuzz, lint_modules, "mutation:1/2", "mutation:2/2"]
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
           cache-dependency-path: "**/go.sum"
+      - uses: mamba-org/setup-micromamba@v2 # for SeaweedFS and golangci-lint
       - if: matrix.step == 'containers'
         uses: helm/kind-action@v1
         with:
