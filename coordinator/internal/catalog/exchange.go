@@ -71,7 +71,7 @@ func (c *Catalog) target(g Group) []NodeID {
 // place updates the targets, cancels and marks exchanges, and assigns the replicas that a group needs to
 // replace unusable voters or to grow. All other exchanges are started by rebalance.
 func (c *Catalog) place(reports Reports) {
-	c.updateTargets()
+	c.updateTargets(reports)
 	for i := range c.Groups {
 		g := &c.Groups[i]
 		target := c.target(*g)
@@ -191,8 +191,8 @@ func (c *Catalog) bestExchange(g Group, voters []Replica, members []Member) (bes
 // extra load, each group and each receiving member has one at a time.
 //
 // They come to an end. updateTargets changes the targets only when the candidates or their zones
-// change. In between, each exchange lowers the number of replicas
-// outside their targets.
+// change, or when a member returns that improves the spread over the zones. In between, each exchange
+// lowers the number of replicas outside their targets.
 func (c *Catalog) rebalance(reports Reports) {
 	if members := c.candidates(); count(members, reports.Running) < len(members) {
 		return

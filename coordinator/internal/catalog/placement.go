@@ -17,7 +17,7 @@ import (
 //
 // The targets are stored, and each call starts from those of the last. A division that was computed
 // anew after each move could differ each time, and the moves might never end.
-func (c *Catalog) updateTargets() {
+func (c *Catalog) updateTargets(reports Reports) {
 	candidates := c.candidates()
 	if c.replicaCount() < minReplicas {
 		// A sole voter cannot move. A new cluster puts all on its first member, or else the loss of
@@ -39,7 +39,7 @@ func (c *Catalog) updateTargets() {
 		}
 		planned = append(planned, placed)
 	}
-	sets := c.divideMembers(planned)
+	sets := c.divideMembers(planned, reports)
 	for i, set := range divideGroups(planned, sets) {
 		c.Groups[i].Target = nil
 		if set.overlap(present[i]) < len(set) {
@@ -61,6 +61,18 @@ func (s memberSet) has(m Member) bool {
 }
 
 func (s memberSet) overlap(other memberSet) int { return count(s, other.has) }
+
+// withoutDown returns s without its members that are down, or without limit of them if there are more.
+func (s memberSet) withoutDown(limit int, reports Reports) (rest memberSet) {
+	for _, m := range s {
+		if limit > 0 && !reports.Running(m) {
+			limit--
+			continue
+		}
+		rest = append(rest, m)
+	}
+	return rest
+}
 
 // nodes returns the IDs in ascending order.
 func (s memberSet) nodes() (nodes []NodeID) {
@@ -87,7 +99,14 @@ func (s memberSet) crowding(out, in Member) int {
 //
 // It keeps the most complete of those, and fills their gaps with members that are in no set. A successor
 // is such a member, and so takes all replicas of the one that it replaces.
-func (c *Catalog) divideMembers(planned []memberSet) []memberSet {
+//
+// If there are more such members than gaps, it leaves out those that are down. Otherwise:
+//
+//  1. A, B and C store the only group. D, E and F have no replicas. A and D are lost.
+//  2. The only spare replaces A, and D fills the gap.
+//  3. D never catches up, and no spare is left to replace it. The group has two working voters,
+//     although five members run.
+func (c *Catalog) divideMembers(planned []memberSet, reports Reports) []memberSet {
 	free := memberSet(c.candidates())
 	replicas := c.replicaCount()
 	wanted := min(len(free)/replicas, len(c.Groups))
@@ -101,6 +120,8 @@ func (c *Catalog) divideMembers(planned []memberSet) []memberSet {
 		}
 	}
 	sets = append(sets, make([]memberSet, wanted-len(sets))...)
+	unneeded := len(c.candidates()) - wanted*replicas
+	free = free.withoutDown(unneeded, reports)
 	for i := range sets {
 		for len(sets[i]) < replicas {
 			best := slices.MinFunc(free, func(a, b Member) int {

@@ -229,3 +229,22 @@ func TestLayout_RandomHistories(t *testing.T) {
 		}
 	}
 }
+
+// Members 4 to 6 have no replicas, and 4 is down. There is no second spare, so a learner on 4 would
+// leave the group with two working voters for good.
+func TestLayout_GapIsFilledWithRunningMember(t *testing.T) {
+	for _, zones := range []string{"", "abcabca", "abcaccc"} {
+		c := newCluster(t, 1, 6, 1, 3, strings.Split(zones, "")...)
+		require.Equal(t, "[1 2 3]x1", c.describeSets())
+		delete(c.up, 1)
+		delete(c.up, 4)
+		c.startEmpty(7)
+		c.settle()
+		c.wait(DefaultReplaceAfter)
+		c.settle()
+		require.True(t, c.Groups[0].Stable(), "zones %q: %+v", zones, c.Groups[0])
+		for _, node := range c.Groups[0].wantedNodes() {
+			require.Contains(t, c.up, node, "zones %q", zones)
+		}
+	}
+}
