@@ -47,7 +47,8 @@ type DiskStore struct {
 	mu   sync.RWMutex
 	lock *flock.Flock // nil after Close
 
-	// lastDurable maps each resource whose latest Save has failed to its fence before that call.
+	// lastDurable maps each resource whose latest Save has failed to the lower of its old and its new
+	// fence. A crash can leave either in the file, so only the lower one is certain to hold.
 	//
 	// Suppose that a Save of token 34 renames its file into place, and then fails to sync the
 	// directory. The client retries. If Load returned 34 from the file, the guard would see no need
@@ -150,8 +151,13 @@ func (s *DiskStore) Save(_ context.Context, resource string, fence token.Token) 
 	if err != nil {
 		return err
 	}
-	if err := s.writeFile(s.path(resource), encodeFence(resource, fence), osutil.PrivateFileMode); err != nil {
-		s.lastDurable.Store(resource, previous)
+	path := s.path(resource)
+	if err := s.writeFile(path, encodeFence(resource, fence), osutil.PrivateFileMode); err != nil {
+		// A resource that still has no file needs no entry. On a full disk, each request for a new
+		// resource would otherwise use memory for good.
+		if _, statErr := os.Stat(path); !errors.Is(statErr, fs.ErrNotExist) {
+			s.lastDurable.Store(resource, min(previous, fence))
+		}
 		return err
 	}
 	s.lastDurable.Delete(resource)

@@ -121,6 +121,30 @@ func TestDiskStore_FailedSaveIsNotLoaded(t *testing.T) {
 	requireFence(t, s, "a", 34)
 }
 
+// The failed Save has replaced the file, so a restart would end a fence of 100. A write with that token must
+// therefore not run without another Save.
+func TestDiskStore_FailedResetIsLoaded(t *testing.T) {
+	s := openDisk(t, t.TempDir())
+	require.NoError(t, s.Save(t.Context(), "a", 100))
+	errSync := errors.New("injected failure to sync the directory")
+	s.writeFile = func(path string, data []byte, perm fs.FileMode) error {
+		require.NoError(t, osutil.WriteFile(path, data, perm))
+		return errSync
+	}
+	require.ErrorIs(t, s.Save(t.Context(), "a", 5), errSync)
+	requireFence(t, s, "a", 5)
+}
+
+func TestDiskStore_FullDiskKeepsNoNewResources(t *testing.T) {
+	s := openDisk(t, t.TempDir())
+	errFull := errors.New("injected full disk")
+	s.writeFile = func(string, []byte, fs.FileMode) error { return errFull }
+	require.ErrorIs(t, s.Save(t.Context(), "a", 5), errFull)
+	requireFence(t, s, "a", 0)
+	_, kept := s.lastDurable.Load("a")
+	require.False(t, kept)
+}
+
 func TestDiskStore_DetectsDamage(t *testing.T) {
 	s := openDisk(t, t.TempDir())
 	intact := encodeFence("a", 34)
