@@ -268,7 +268,7 @@ func (c *serverConn) propose(group statemachine.GroupID, batch []byte, delay tim
 	return nil
 }
 
-// checkBatch calls Server.checkBatch. A decoded batch can take ten times its size, so only a few
+// checkBatch calls Server.checkBatch. A decoded batch can take 24 times its size, so only a few
 // large ones are checked at a time.
 func (c *serverConn) checkBatch(group statemachine.GroupID, batch []byte) ([]byte, error) {
 	if len(batch) > smallBytes {
