@@ -192,7 +192,7 @@ func TestLayout_RandomHistories(t *testing.T) {
 			m := pick(rng, c.Members)
 			switch op := rng.IntN(8); {
 			case op < 4:
-				for grown := c.largerSize(); len(c.candidates())+len(c.spares(c.reports())) < grown || c.Size < grown; {
+				for grown := c.largerSize(); c.Size < grown || len(c.candidates())+len(c.spares(c.reports())) < c.Size; {
 					newest++
 					c.join(newest)
 					if rng.IntN(3) == 0 {
