@@ -846,7 +846,7 @@ func ExampleCoordinator_Inspect_verifyToken() {
 
 	var cfg httpfence.Config
 	cfg.Verify = func(ctx context.Context, w token.Write) error {
-		key := strings.TrimPrefix(w.Resource, "/documents/")
+		key := strings.TrimPrefix(w.Resource, "/") // the key "documents/7" guards the path "/documents/7"
 		info, err := locks.Inspect(ctx, key)
 		if err != nil {
 			return err

@@ -29,7 +29,7 @@ const (
 // allocates them all, and it skips nested arrays by recursion. Neither running out of memory nor a
 // stack overflow can be recovered from, so one log entry would crash every replica, and again after
 // each restart. A value that passes this check is entirely present, and has only the types that
-// the encoder writes.
+// the encoder writes. It never needs Array32, Bin16 or Bin32, because no array or byte string is that long.
 func checkValue(data []byte, depth int) (rest []byte, err error) {
 	if len(data) == 0 {
 		return nil, io.ErrUnexpectedEOF
@@ -40,10 +40,10 @@ func checkValue(data []byte, depth int) (rest []byte, err error) {
 	case msgpcode.IsFixedNum(code), code == msgpcode.Nil, code == msgpcode.False, code == msgpcode.True:
 		return rest, nil
 	case code >= msgpcode.Uint8 && code <= msgpcode.Uint64:
-		_, rest, err = cutUint(rest, 1<<(code-msgpcode.Uint8))
+		_, rest, err = cutUint(rest, numberBytes(code, msgpcode.Uint8))
 		return rest, err
 	case code >= msgpcode.Int8 && code <= msgpcode.Int64:
-		_, rest, err = cutUint(rest, 1<<(code-msgpcode.Int8))
+		_, rest, err = cutUint(rest, numberBytes(code, msgpcode.Int8))
 		return rest, err
 	case msgpcode.IsFixedArray(code):
 		return checkArray(rest, uint64(code&msgpcode.FixedArrayMask), depth)
@@ -55,7 +55,7 @@ func checkValue(data []byte, depth int) (rest []byte, err error) {
 	case msgpcode.IsFixedString(code):
 		length = uint64(code & msgpcode.FixedStrMask)
 	case code >= msgpcode.Str8 && code <= msgpcode.Str32:
-		length, rest, err = cutUint(rest, 1<<(code-msgpcode.Str8))
+		length, rest, err = cutUint(rest, numberBytes(code, msgpcode.Str8))
 	case code == msgpcode.Bin8:
 		length, rest, err = cutUint(rest, 1)
 	default:
@@ -87,6 +87,10 @@ func checkArray(data []byte, length uint64, depth int) (rest []byte, err error) 
 	}
 	return data, nil
 }
+
+// numberBytes returns the size of the number that follows code. The codes of one type are consecutive, beginning
+// with first for one byte, and each doubles the size.
+func numberBytes(code, first byte) int { return 1 << (code - first) }
 
 // cutUint splits data into a big-endian number of the given size and the rest.
 func cutUint(data []byte, size int) (n uint64, rest []byte, err error) {

@@ -86,7 +86,7 @@ func AppendBatch(dst []byte, b Batch) ([]byte, error) {
 	}
 	e := newEncoder(dst)
 	e.encode(batchFormat)
-	e.encode(&batchHeader{b.Session, b.Owner, b.Number, b.Nonces, b.WallTime, uint64(len(b.Commands))})
+	e.encode(&batchHeader{Session: b.Session, Owner: b.Owner, Number: b.Number, Nonces: b.Nonces, WallTime: b.WallTime, Commands: uint64(len(b.Commands))})
 	if e.err != nil {
 		return dst, fmt.Errorf("statemachine: encode batch: %w", e.err)
 	}
@@ -108,8 +108,12 @@ func AppendBatch(dst []byte, b Batch) ([]byte, error) {
 func (e *encoder) command(c Command) error {
 	header, ok := headerOf(c)
 	if u, unknown := c.(Unknown); unknown {
-		header, c = commandHeader{u.Code, u.Version}, nil
-		if commandTypes[header] != nil || header.since < firstVersion {
+		header = commandHeader{code: u.Code, since: u.Version}
+		c = nil
+		if header.since < firstVersion {
+			return fmt.Errorf("unknown command with the invalid version %d", u.Version)
+		}
+		if commandTypes[header] != nil {
 			return fmt.Errorf("unknown command with the known code %d and version %d", u.Code, u.Version)
 		}
 	} else if !ok {
@@ -180,7 +184,9 @@ func (d *decoder) batch() (Batch, error) {
 		if err := d.decode(&counter); err != nil {
 			return Batch{}, err
 		}
-		if counter == 0 { // WithRaiseCounter would make such a batch invalid
+		// A member would take such a batch for one without a counter, and append its own. Every replica
+		// would then find two, and skip the entry.
+		if counter == 0 {
 			return Batch{}, errors.New("a RaiseCounter of zero must be omitted")
 		}
 		b.RaiseCounter = counter

@@ -19,34 +19,34 @@ type fieldReader struct {
 	err error
 }
 
-// keep calls read and records its error, unless there has been one already.
-func keep[T any](r *fieldReader, read func(*msgpack.Decoder) (T, error)) (v T) {
+// readField calls read and records its error, unless there has been one already.
+func readField[T any](r *fieldReader, read func(*msgpack.Decoder) (T, error)) (v T) {
 	if r.err == nil {
 		v, r.err = read(r.d)
 	}
 	return v
 }
 
-func (r *fieldReader) uint() uint64   { return keep(r, (*msgpack.Decoder).DecodeUint64) }
-func (r *fieldReader) int() int64     { return keep(r, (*msgpack.Decoder).DecodeInt64) }
-func (r *fieldReader) bool() bool     { return keep(r, (*msgpack.Decoder).DecodeBool) }
-func (r *fieldReader) string() string { return keep(r, (*msgpack.Decoder).DecodeString) }
+func (r *fieldReader) uint() uint64   { return readField(r, (*msgpack.Decoder).DecodeUint64) }
+func (r *fieldReader) int() int64     { return readField(r, (*msgpack.Decoder).DecodeInt64) }
+func (r *fieldReader) bool() bool     { return readField(r, (*msgpack.Decoder).DecodeBool) }
+func (r *fieldReader) string() string { return readField(r, (*msgpack.Decoder).DecodeString) }
 
 // begin reads the start of a struct with the given number of fields.
 func (r *fieldReader) begin(fields int) {
-	if n := keep(r, (*msgpack.Decoder).DecodeArrayLen); r.err == nil && n != fields {
+	if n := readField(r, (*msgpack.Decoder).DecodeArrayLen); r.err == nil && n != fields {
 		r.err = fmt.Errorf("struct has %d fields, expected %d", n, fields)
 	}
 }
 
 // optional leaves the next field to the library, unless it is nil.
 func optional[T any](r *fieldReader) T {
-	if keep(r, (*msgpack.Decoder).PeekCode) == msgpcode.Nil {
+	if readField(r, (*msgpack.Decoder).PeekCode) == msgpcode.Nil {
 		r.err = r.d.DecodeNil()
 		var zero T
 		return zero
 	}
-	return keep(r, func(d *msgpack.Decoder) (v T, err error) {
+	return readField(r, func(d *msgpack.Decoder) (v T, err error) {
 		err = d.Decode(&v)
 		return v, err
 	})
@@ -61,7 +61,7 @@ const (
 
 // claims appends the elements of a []Claim to dst.
 func (r *fieldReader) claims(dst []Claim) []Claim {
-	n := max(0, keep(r, (*msgpack.Decoder).DecodeArrayLen))
+	n := max(0, readField(r, (*msgpack.Decoder).DecodeArrayLen))
 	dst = slices.Grow(dst, n)
 	for range n {
 		r.begin(claimFields)

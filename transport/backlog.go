@@ -127,6 +127,7 @@ func (b *backlog) close() {
 		v.closeLocked()
 	}
 	b.pending = nil
+	clear(b.sources)
 }
 
 // sourceOf returns the IPv4 address or IPv6 /64 prefix of addr. A single host

@@ -64,7 +64,7 @@ func referencedBytes(v reflect.Value) int {
 	case reflect.Slice:
 		element := v.Type().Elem()
 		if element.Kind() == reflect.Uint8 {
-			return v.Len() // a part of the encoding, whose capacity extends to the end of that
+			return v.Len() // not Cap: the slice is a part of the certificate's encoding, which is already counted
 		}
 		total = v.Cap() * int(element.Size())
 		for i := 0; i < v.Len() && total <= maxUnusedBytes; i++ {

@@ -17,6 +17,7 @@ const (
 	Healthy     Health = "healthy"
 	Degraded    Health = "degraded"    // a member or a group has a problem, but every group has a quorum
 	Unavailable Health = "unavailable" // some or all groups grant no locks
+	Unknown     Health = "unknown"     // the description lists no members, as that of DescribeLocal on a client
 )
 
 // Diagnosis is the result of [Cluster.Diagnose]. The wording of its texts may change.
@@ -29,22 +30,26 @@ type Diagnosis struct {
 	NextStep, LastResort string
 }
 
-// Diagnose returns the health of the cluster, as palisadectl status and the dashboard show it. If c
-// is Stale, that is the view of one member, which may be cut off from a healthy cluster.
+// Diagnose returns the health of the cluster, as the dashboard shows it. If c is Stale, that is the
+// view of one member, which may be cut off from a healthy cluster. A result of [Describe] is stale only if group 1
+// has not responded, so palisadectl status counts that as Unavailable too.
 func (c Cluster) Diagnose() Diagnosis {
 	if c.Outage != "" {
 		return Diagnosis{Health: Unavailable, Reason: c.Outage}
+	}
+	if len(c.Members) == 0 {
+		return Diagnosis{Health: Unknown, Reason: "the process does not know the members"}
 	}
 	if reason := c.quorumProblem(); reason != "" {
 		return Diagnosis{
 			Health:     Unavailable,
 			Reason:     reason,
-			NextStep:   "start those members with their data directories; if they are running, repair the network or the problem below",
+			NextStep:   "start the missing members with their data directories; if they are running, repair the network or their problems",
 			LastResort: "only if their data is lost for good, see `palisadectl help recover`; a recovery ends all leases",
 		}
 	}
 	for _, p := range c.Pending {
-		if p.Node == 0 { // no locks are granted during a recovery
+		if recovering := p.Node == 0; recovering { // every other step concerns a member
 			return Diagnosis{Health: Unavailable, Reason: "recovering: " + p.Blocked}
 		}
 	}

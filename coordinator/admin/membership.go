@@ -20,6 +20,8 @@ var (
 // them, and turns surplus members into spares. No lease ends. A one-member cluster starts replicating only
 // when three members are running. Stop surplus processes only after [WaitReconciled] returns.
 //
+// Set member.Config.Size to the same number afterwards, because a recovery waits for that many processes.
+//
 // Resize blocks until the cluster has recorded the request, which needs a quorum in group 1. The change
 // then continues in the background, even across restarts. Repeating a call is harmless.
 //
@@ -27,7 +29,7 @@ var (
 // effect. After the following errors, nothing has changed:
 //   - [coordinator.ErrInvalid]: size is not valid as member.Config.Size, as when it is no multiple of
 //     member.Config.Replicas, or the only member has no member.Config.Seeds.
-//   - [ErrUnsafeChange]: size is below max(3, member.Config.Replicas); see [RecoveryOptions] for a size of 1.
+//   - [ErrUnsafeChange]: the cluster would shrink below max(3, member.Config.Replicas); see [RecoveryOptions] for a size of 1.
 //   - [coordinator.ErrPermissionDenied]: the caller is a client without an admin certificate.
 func Resize(ctx context.Context, c *coordinator.Coordinator, size int) error {
 	return bridge.AdminOf(c).ChangeCatalog(ctx, "Resize", catalog.Change{Op: catalog.OpResize, Size: size})

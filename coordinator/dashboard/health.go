@@ -62,10 +62,10 @@ func (h health) diagnosis() *diagnosisView {
 	// A process without a catalog learns of an outage from the processes that it reaches.
 	cluster := h.cluster
 	cluster.Outage = cmp.Or(cluster.Outage, h.status.Outage)
-	if h.done || len(cluster.Members) == 0 && cluster.Outage == "" {
+	view := diagnosisView(cluster.Diagnose())
+	if h.done || view.Health == admin.Unknown {
 		return nil
 	}
-	view := diagnosisView(cluster.Diagnose())
 	return &view
 }
 

@@ -50,8 +50,8 @@ type DiskStore struct {
 	// lastDurable maps each resource whose latest Save has failed to the lower of its old and its new
 	// fence. A crash can leave either in the file, so only the lower one is certain to hold.
 	//
-	// Suppose that a Save of token 34 renames its file into place, and then fails to sync the
-	// directory. The client retries. If Load returned 34 from the file, the guard would see no need
+	// Suppose that the fence is 33. A Save of token 34 renames its file into place, and then fails to
+	// sync the directory. The client retries. If Load returned 34 from the file, the guard would see no need
 	// to save, and run the write. A power loss could then bring back the old file, and the guard
 	// would accept token 33 again. Load returns 33 instead, so the retry repeats the whole Save.
 	lastDurable sync.Map
@@ -171,11 +171,11 @@ func (s *DiskStore) path(resource string) string {
 	return filepath.Join(s.dir, hex.EncodeToString(hash[:]))
 }
 
-// fenceFileHeader begins a resource's file. The resource's name and a checksum follow it.
-const fenceFileHeader = "httpfence 1\nfence %d\n"
+// fenceHeaderFormat is the format of the lines that begin a resource's file. The resource's name and a checksum follow it.
+const fenceHeaderFormat = "httpfence 1\nfence %d\n"
 
 func encodeFence(resource string, fence token.Token) []byte {
-	data := fmt.Appendf(nil, fenceFileHeader, uint64(fence))
+	data := fmt.Appendf(nil, fenceHeaderFormat, uint64(fence))
 	data = fmt.Appendf(data, "resource %s\n", resource)
 	return fmt.Appendf(data, "crc32 %08x\n", crc32.ChecksumIEEE(data))
 }
@@ -183,7 +183,7 @@ func encodeFence(resource string, fence token.Token) []byte {
 // decodeFence accepts only what encodeFence returns for the same resource.
 func decodeFence(resource string, data []byte) (fence token.Token, ok bool) {
 	var number uint64
-	if _, err := fmt.Sscanf(string(data), fenceFileHeader, &number); err != nil {
+	if _, err := fmt.Sscanf(string(data), fenceHeaderFormat, &number); err != nil {
 		return 0, false
 	}
 	fence = token.Token(number)

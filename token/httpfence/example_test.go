@@ -8,6 +8,7 @@ import (
 	"log"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 
 	"github.com/palisade-go/palisade/token"
@@ -23,7 +24,16 @@ func (h held) Context() context.Context { return context.Background() }
 
 // The server wraps its handler in a guard, and clients send their lease's token.
 func Example() {
-	store := &httpfence.MemoryStore{} // use OpenDiskStore in production
+	dir, err := os.MkdirTemp("", "fences") // in production, a directory that outlasts the process
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	store, err := httpfence.OpenDiskStore(dir)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer store.Close()
 	resource, err := httpfence.ByPath("/documents/")
 	if err != nil {
 		log.Fatal(err)

@@ -34,10 +34,12 @@ func (c *cli) memberCommand() *cobra.Command {
 	}, c.changeCommand(&cobra.Command{
 		Use:   "resize N",
 		Short: "Set the number of members",
-		Long: `Set the number of members to N, from 3 to 64. N must be a multiple of the number
-of replicas that 'status' shows. Spares become members, or surplus members become
-spares. If there are too few spares, the change waits for more processes. Stop
-surplus processes only after it has finished.`,
+		Long: `Set the number of members to N, from 3 to 64. N must be a multiple of Replicas; by
+default it can be 3 to 7, or a multiple of 7. Spares become members, or surplus
+members become spares. If there are too few spares, the change waits for more
+processes. Stop surplus processes only after it has finished.
+
+Set PALISADE_SIZE to N afterwards, because a recovery waits for that many processes.`,
 		Example: "  palisadectl member resize 5",
 		Args:    exactArgs(1),
 	}), c.changeCommand(&cobra.Command{

@@ -27,7 +27,10 @@ type Opener[Config, Coordinator any] interface {
 	ValidateCommon(cfg Config, check *setting.Checker, electionTimeout, maxTTL time.Duration) Config
 }
 
-// DefaultOpener is the only [Opener]. Package coordinator sets it during its initialization.
+// DefaultOpener is the only [Opener]. Package coordinator sets it during its initialization. Its users
+// restore the type:
+//
+//	var opener = bridge.DefaultOpener.(bridge.Opener[coordinator.ClientConfig, *coordinator.Coordinator])
 var DefaultOpener any
 
 // A LoggerReceiver is an observer that logs to the configuration's Logger.

@@ -60,7 +60,7 @@ type ListQuery struct {
 	Prefix string `cbor:"1,keyasint,omitzero"`
 	After  string `cbor:"2,keyasint,omitzero"`
 	// Limit is the number of items at which the page ends; see Key.Items. A key is never split, so
-	// the last one can exceed the limit.
+	// the last one can exceed the limit. With 0, the query only sets Result.More.
 	Limit int `cbor:"3,keyasint,omitzero"`
 	// MaxWaiters is like KeyQuery.MaxWaiters for each key.
 	MaxWaiters int `cbor:"4,keyasint,omitzero"`
@@ -153,20 +153,20 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 }
 
 // page returns the first keys of the range, and reports whether the range has more.
-func (r ListQuery) page(m *statemachine.Machine) (keys []Key, more bool) {
-	next := r.After + "\x00" // the least string that is greater than After
+func (q ListQuery) page(m *statemachine.Machine) (keys []Key, more bool) {
+	next := q.After + "\x00" // the least string that is greater than After
 	items := 0
-	for name := range m.Keys(max(r.Prefix, next)) {
-		if !strings.HasPrefix(name, r.Prefix) {
+	for name := range m.Keys(max(q.Prefix, next)) {
+		if !strings.HasPrefix(name, q.Prefix) {
 			break
 		}
-		if items >= r.Limit {
+		if items >= q.Limit {
 			return keys, true
 		}
-		summary, _ := m.ShortKeySummary(name, MaxPageHolders, r.MaxWaiters)
+		summary, _ := m.ShortKeySummary(name, MaxPageHolders, q.MaxWaiters)
 		key := Key{KeySummary: summary}
 		if keys == nil {
-			keys = make([]Key, 0, r.Limit)
+			keys = make([]Key, 0, q.Limit)
 		}
 		keys = append(keys, key)
 		items += key.Items()
@@ -195,6 +195,7 @@ type Result struct {
 	Page []Key `cbor:"5,keyasint,omitzero"`
 	More bool  `cbor:"6,keyasint,omitzero"`
 
+	// WaitQueues is set by a WaitQueuesQuery.
 	WaitQueues []statemachine.WaitQueue `cbor:"7,keyasint,omitzero"`
 
 	// Denied says why the reader's policy does not allow the query. No other field is set then, not
@@ -232,7 +233,9 @@ func (k Key) FirstLease() (statemachine.Holder, bool) {
 func (k Key) Digest() uint64 {
 	data := binary.AppendUvarint(nil, uint64(k.Unlisted))
 	for _, h := range k.Holders {
-		data = strconv.AppendBool(append(binary.AppendUvarint(data, uint64(h.Token)), byte(h.Delay)), h.Revoked)
+		data = binary.AppendUvarint(data, uint64(h.Token))
+		data = append(data, byte(h.Delay))
+		data = strconv.AppendBool(data, h.Revoked)
 	}
 	sum := sha256.Sum256(data)
 	return binary.BigEndian.Uint64(sum[:]) | 1 // a zero KeyQuery.Unchanged means "do not wait"

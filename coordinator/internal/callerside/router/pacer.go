@@ -115,7 +115,7 @@ func (g *PacedGroup) Step(settled, ready bool, commands int) bool {
 
 // allowLocked lets g send. The current cycle waits for g only if g had no batch in flight. A
 // group that has lost its quorum never settles. If every cycle counted it, it would delay
-// all other groups by MaxDelay each time, instead of once.
+// all other groups by MaxPacingDelay each time, instead of once.
 func (g *PacedGroup) allowLocked() {
 	g.allowed = true
 	g.waiting = false

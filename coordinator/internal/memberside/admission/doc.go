@@ -21,9 +21,8 @@
 //  3. Rejecting a store that is not in the catalog never stops the peer, because
 //     the catalog may be outdated.
 //  4. A start is not recorded while the node has a working stream to the recorded process.
-//  5. Only the rejection of an admitted process stops a node, unless the node itself finds
-//     another process with its store, or has just started and meets a member that
-//     has a quorum and another history.
+//  5. A node stops for only three causes: an admitted process rejects it; it finds another process
+//     with its own store; or it has just started, and meets a member with a quorum and another history.
 //
 // # Limitations
 //

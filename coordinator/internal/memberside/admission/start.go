@@ -119,7 +119,8 @@ func (v View) CheckStart(c Candidate) Decision {
 		return Decision{}
 	}
 	p := v.Peers[c.Node]
-	if v.Reports[c.Node].Store != c.Store || p.Admitted.Start() != recorded {
+	hasStreamToRecorded := v.Reports[c.Node].Store == c.Store && p.Admitted.Start() == recorded
+	if !hasStreamToRecorded {
 		return Decision{Rejected: v.checkHistory(c, recorded)}
 	}
 	if p.Duplicate != c.Start() {
@@ -138,16 +139,22 @@ func (v View) checkHistory(c Candidate, recorded datadir.Start) *transport.Rejec
 	if c.Records == nil {
 		return Reject(protocol.CodeUnconfirmed, "node %d has restarted, and has not sent a report yet", c.Node)
 	}
+	// The rest concerns a store that has run together with copies of other stores:
+	//
+	//  1. Copies of the stores of A, B and C run in a test environment, and record each other's starts.
+	//  2. An operator restores C from its copy there. To A and B, that looks like a restart.
+	//  3. C has later starts of A and B on record, and so rejects both as old copies.
+	//  4. If A and B had admitted C, they would believe it, and give up their stores.
+	//
+	// A process at an unexpected address is no restored member, and can wait until the records agree.
 	if !c.Expected {
 		return v.checkRecords(c)
 	}
-	if !v.hasQuorumWithout(c.Node) {
-		return nil // if the records differ, this node may be the copy, and must believe c
+	// One at the member's address will stay, so one side must give up its store. This node is sure not to be
+	// the copy only if it has worked with that member before, and has a quorum without it.
+	if !v.prevailsOver(c.Node) {
+		return nil
 	}
-	// Suppose that copies of all stores run in a test environment, and that one of them is later
-	// used to restore its member. It looks like a restart. But it has the starts of the other copies on
-	// record, and so takes every running member for an old copy. If they admitted it, they would believe
-	// it, and all give up their stores. The store of c must go instead; see gossip.Gate.isFirstContact.
 	if c.contradicts(v.Self) {
 		return Reject(protocol.CodeDiverged, "the data directory of node %d has run together with a copy of node %d", c.Node, v.State.Node)
 	}
@@ -176,16 +183,16 @@ func (v View) checkRecords(c Candidate) *transport.RejectedError {
 	return nil
 }
 
-// hasQuorumWithout reports whether a process of node has accepted this one, which now has a quorum
-// that does not include node.
-func (v View) hasQuorumWithout(node catalog.NodeID) bool {
+// prevailsOver reports whether this node may disregard a claim of node that it runs from a copy. It may if an
+// earlier process of node has accepted it, and it has a quorum that does not include node.
+func (v View) prevailsOver(node catalog.NodeID) bool {
 	others := maps.Clone(v.Reports)
 	delete(others, node)
 	hasAccepted := v.Peers[node].Admitted.Incarnation != 0
 	return hasAccepted && v.State.Catalog.HasQuorum(others)
 }
 
-// Reject returns a rejection whose reason is formatted as by fmt.Errorf.
+// Reject returns a rejection whose reason is formatted as by fmt.Errorf, which also makes its Err.
 func Reject(code transport.Code, format string, args ...any) *transport.RejectedError {
 	err := fmt.Errorf(format, args...)
 	return &transport.RejectedError{Code: code, Reason: err.Error(), Err: err}

@@ -39,7 +39,7 @@ func (v View) MustStop(p catalog.NodeID, code transport.Code) bool {
 	if code != protocol.CodeDuplicateNode {
 		return code == protocol.CodeStaleDataDir
 	}
-	return !v.hasQuorumWithout(p)
+	return !v.prevailsOver(p)
 }
 
 // CheckCluster rejects a peer that cannot be in the same cluster as this node.

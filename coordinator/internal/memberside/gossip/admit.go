@@ -33,13 +33,16 @@ func (g *Gate) checkStart(c admission.Candidate) *transport.RejectedError {
 		if !admission.IsNewStart(s, c) {
 			return nil
 		}
-		rejected := g.checkNewStart(s, c)
-		if rejected != nil && g.cfg.Identity.State().Peers[c.Store] == recorded {
-			return rejected
+		// Another stream can change the record at any time, which makes this decision outdated. The next
+		// iteration then decides again. It also finds the start on record, and so returns the success.
+		if rejected := g.checkNewStart(s, c); rejected != nil {
+			if g.cfg.Identity.State().Peers[c.Store] == recorded {
+				return rejected
+			}
+			continue
 		}
-		// If another stream has changed the record meanwhile, the next iteration decides again.
 		err := g.cfg.Identity.Update(func(s *datadir.State) bool {
-			if rejected != nil || s.Peers[c.Store] != recorded {
+			if s.Peers[c.Store] != recorded {
 				return false
 			}
 			s.SetPeer(c.Store, c.Start())
@@ -65,7 +68,7 @@ func (g *Gate) checkNewStart(s datadir.State, c admission.Candidate) *transport.
 	p := g.peers[c.Node]
 	if d.Probe && p.refused != c.Start() {
 		p.refused = c.Start()
-		p.refusedAt = p.started
+		p.refusedIn = p.started
 		wait.Notify(p.wakeup)
 	}
 	if d.Rejected != nil && d.Rejected.Code == protocol.CodeDuplicateNode && g.logLimit.Allow() {
@@ -85,7 +88,7 @@ func (g *Gate) viewLocked(s datadir.State) admission.View {
 	v := admission.View{State: s, Self: g.introduction(), Reports: g.reportsLocked(), Peers: map[catalog.NodeID]admission.Peer{}}
 	for node, p := range g.peers {
 		known := admission.Peer{Address: p.address, Admitted: p.admitted}
-		if p.finished > p.refusedAt {
+		if p.finished > p.refusedIn {
 			known.Duplicate = p.refused
 		}
 		v.Peers[node] = known
@@ -102,7 +105,8 @@ func (g *Gate) checkPreviousAddress(address string) {
 	if running && other.Report.Store == g.cfg.Identity.State().Store && other.BootID != g.cfg.Identity.BootID {
 		rejected := admission.RejectDuplicate(g.node, address)
 		rejected.ByPeer = true
-		_ = about(uint64(g.node), address, rejected)
+		rejected.Peer = transport.Identity{Node: uint64(g.node)}
+		rejected.Address = address
 		g.Stop()
 		g.cfg.OnRejected(rejected)
 	}
@@ -125,7 +129,7 @@ func (g *Gate) isExpectedAt(node catalog.NodeID, address string) bool {
 
 // isFirstContact reports whether address is where p is expected, and no admitted process of p has
 // accepted this one. What p says about the time before this start is then all that this node knows
-// of it. A member that has worked together with p cannot be stopped in this way.
+// of it.
 func (g *Gate) isFirstContact(p *peer, address string) bool {
 	return g.isExpectedAt(p.node, address) && !p.hasAccepted() // only the caller's goroutine writes p.admitted
 }

@@ -254,7 +254,8 @@ func (g *Gate) handleResponse(p *peer, address string, m message) error {
 	// restored member could then stop every healthy member that it talks to.
 	sender := g.sender(p.node, m)
 	r := g.checkStart(sender)
-	// With CodeDiverged, each side takes the other for a copy. The one that has just started stops.
+	// With CodeDiverged, each side takes the other for a copy. The one that has just started stops. One
+	// that has worked together with p does not.
 	if r != nil && m.Code == protocol.CodeDiverged && g.isFirstContact(p, address) {
 		g.Stop()
 		g.cfg.OnRejected(rejection)

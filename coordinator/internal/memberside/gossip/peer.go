@@ -74,7 +74,7 @@ type peer struct {
 
 	admitted  admission.Introduction // the last admitted process that has accepted a request of this node
 	refused   datadir.Start          // the last second start; see admission.Decision.Probe
-	refusedAt uint64                 // value of started when it was first refused
+	refusedIn uint64                 // the number of the last exchange begun when it was first refused
 }
 
 // moveTo makes p dial a new address without waiting for the dial in progress. Gate.mu must be held.

@@ -33,7 +33,7 @@ type ShortageWaiter struct {
 	enabled atomic.Bool
 }
 
-// NewShortageWaiter returns a Waiter that passes on all errors until Enable is called. A node that meets a
+// NewShortageWaiter returns a ShortageWaiter that passes on all errors until Enable is called. A node that meets a
 // shortage while it starts thus fails with the cause, instead of hanging. The logger must
 // not block.
 func NewShortageWaiter(log *slog.Logger) *ShortageWaiter {
@@ -63,7 +63,7 @@ func (w *ShortageWaiter) DoContext(ctx context.Context, fn func() error) error {
 	}
 }
 
-// RetryOnShortage is like Waiter.Do for a function with a result.
+// RetryOnShortage is like ShortageWaiter.Do for a function with a result.
 func RetryOnShortage[T any](w *ShortageWaiter, fn func() (T, error)) (result T, err error) {
 	err = w.Do(func() (err error) {
 		result, err = fn()

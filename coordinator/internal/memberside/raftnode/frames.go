@@ -12,7 +12,7 @@ import (
 
 // This file defines the frames on a stream of protocol.ServiceRaft.
 //
-// The first byte of a frame is its [FrameType]. A frame of TypeRaft continues with a
+// The first byte of a frame is its [FrameType]. A frame of FrameRaft continues with a
 // raftpb.MessageBatch. All other types carry side messages, which are the messages between
 // members that Dragonboat did not create. They continue with a [SideBatch] in CBOR.
 //

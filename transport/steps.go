@@ -37,7 +37,7 @@ func (s semaphore) release() { <-s }
 //
 // With that semaphore alone, a flood from one address would fill its queue, and the handshakes of all
 // other addresses would time out there. So a step first takes a slot of a semaphore of its source.
-// It then waits for the listener's behind only a few steps of each other source.
+// The listener's queue thus has only a few steps of each source.
 type handshakeSteps struct {
 	listener semaphore
 	source   *source
@@ -48,7 +48,7 @@ type handshakeSteps struct {
 
 // begin waits until the handshake may run a step. The caller must then call end.
 //
-// It waits for at most half of the time until the deadline of ctx. An overloaded listener would
+// It waits for at most half of the time until the deadline, which ctx must have. An overloaded listener would
 // otherwise compute only for handshakes that are about to time out.
 func (h *handshakeSteps) begin(ctx context.Context) error {
 	deadline, _ := ctx.Deadline()

@@ -9,7 +9,7 @@ import (
 	"github.com/palisade-go/palisade/internal/osutil"
 )
 
-// This file handles a start on a full disk.
+// This file postpones a start on a full disk.
 //
 // A running member whose disk fills up waits for space, and its process continues through the other
 // members. A restart must not turn that into an outage of the application. But a start has to write:
