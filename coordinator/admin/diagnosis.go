@@ -17,7 +17,7 @@ const (
 	Healthy     Health = "healthy"
 	Degraded    Health = "degraded"    // a member or a group has a problem, but every group has a quorum
 	Unavailable Health = "unavailable" // some or all groups grant no locks
-	Unknown     Health = "unknown"     // the description lists no members, as that of DescribeLocal on a client
+	Unknown     Health = "unknown"     // the description is empty, as that of DescribeLocal on a client
 )
 
 // Diagnosis is the result of [Cluster.Diagnose]. The wording of its texts may change.
@@ -37,7 +37,7 @@ func (c Cluster) Diagnose() Diagnosis {
 	if c.Outage != "" {
 		return Diagnosis{Health: Unavailable, Reason: c.Outage}
 	}
-	if len(c.Members) == 0 {
+	if len(c.Members) == 0 && len(c.Groups) == 0 && len(c.Pending) == 0 {
 		return Diagnosis{Health: Unknown, Reason: "the process does not know the members"}
 	}
 	if reason := c.quorumProblem(); reason != "" {

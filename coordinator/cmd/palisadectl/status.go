@@ -99,7 +99,12 @@ func newClusterView(info admin.Cluster) clusterView {
 }
 
 // exitCodes are the exit codes of status.
-var exitCodes = map[admin.Health]int{admin.Healthy: 0, admin.Degraded: exitDegraded, admin.Unavailable: exitUnavailable}
+var exitCodes = map[admin.Health]int{
+	admin.Healthy:     0,
+	admin.Degraded:    exitDegraded,
+	admin.Unavailable: exitUnavailable,
+	admin.Unknown:     exitUnavailable,
+}
 
 // diagnose returns the diagnosis of a result of admin.Describe, which is stale only if group 1 has failed to confirm it.
 func diagnose(info admin.Cluster) admin.Diagnosis {
