@@ -82,7 +82,7 @@ func TestConn_ExcessQueriesWaitAndCanBeCanceled(t *testing.T) {
 			})
 		}
 		time.Sleep(time.Second)
-		c.query("") // checks bypass the queue
+		c.ask(protocol.Query{}) // checks bypass the queue
 		cancel()
 		wg.Wait()
 		f.wantIdle()

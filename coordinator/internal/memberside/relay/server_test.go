@@ -326,7 +326,7 @@ func TestServer_DisconnectsClientThatStopsReading(t *testing.T) {
 func TestServer_CheckDoesNotWaitForOtherReads(t *testing.T) {
 	run(t, func(f *fixture) {
 		fill(f.server.evaluating)
-		f.equal("index", f.connect(victim).query("").Index, sm.Index(1))
+		f.equal("index", f.connect(victim).ask(protocol.Query{}).Index, sm.Index(1))
 	})
 }
 
