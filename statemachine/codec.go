@@ -124,7 +124,17 @@ func (e *encoder) encode(v any) {
 		return
 	}
 	start := e.buf.Len()
-	if e.err = e.msgpack.Encode(v); e.err == nil {
+	switch v := v.(type) {
+	case *batchHeader:
+		e.err = encodeBatchHeader(e.msgpack, v)
+	case Acquire:
+		e.err = encodeAcquire(e.msgpack, v)
+	case Release:
+		e.err = encodeRelease(e.msgpack, v)
+	default:
+		e.err = e.msgpack.Encode(v)
+	}
+	if e.err == nil {
 		_, e.err = checkValue(e.buf.Bytes()[start:], 0)
 	}
 }
@@ -144,27 +154,44 @@ func newDecoder(data []byte) *decoder {
 // more reports whether any bytes are left.
 func (d *decoder) more() bool { return d.unread.Len() > 0 }
 
+// check applies checkValue to the next value.
+func (d *decoder) check() error {
+	_, err := checkValue(d.data[len(d.data)-d.unread.Len():], 0)
+	return err
+}
+
+// fields returns a reader for the next value, which it has checked.
+func (d *decoder) fields() fieldReader { return fieldReader{d: d.msgpack, err: d.check()} }
+
+// uint reads the next value, which must be a number. It is faster than decode.
+func (d *decoder) uint() (uint64, error) {
+	r := d.fields()
+	n := r.uint()
+	return n, r.err
+}
+
 // decode stores the next value in what v points to, or skips it if v is nil. The result does not
 // alias the input.
 func (d *decoder) decode(v any) (err error) {
-	// Recovering is safe here because decoding modifies no state of the machine.
-	defer func() {
-		if cause := recover(); cause != nil {
-			err = fmt.Errorf("decoder panicked: %v", cause)
-		}
-	}()
-	if _, err := checkValue(d.data[len(d.data)-d.unread.Len():], 0); err != nil {
+	defer catchDecoderPanic(&err)
+	if err := d.check(); err != nil {
 		return err
 	}
 	switch v := v.(type) {
 	case nil:
 		return d.msgpack.Skip()
-	case *Acquire:
-		return decodeAcquire(d.msgpack, v)
 	case *requestRecord:
 		return decodeRequestRecord(d.msgpack, v)
 	}
 	return d.msgpack.Decode(v)
+}
+
+// catchDecoderPanic converts a panic of the library into an error. It must be deferred. Recovering is
+// safe because decoding modifies no state of the machine.
+func catchDecoderPanic(err *error) {
+	if cause := recover(); cause != nil {
+		*err = fmt.Errorf("decoder panicked: %v", cause)
+	}
 }
 
 // end returns an error unless all bytes have been read.

@@ -153,9 +153,9 @@ func DecodeBatch(data []byte) (Batch, error) {
 	return b, nil
 }
 
-func (d *decoder) batch() (Batch, error) {
-	var format uint64
-	switch err := d.decode(&format); {
+func (d *decoder) batch() (_ Batch, err error) {
+	defer catchDecoderPanic(&err)
+	switch format, err := d.uint(); {
 	case err != nil:
 		return Batch{}, err
 	case format > batchFormat:
@@ -163,9 +163,10 @@ func (d *decoder) batch() (Batch, error) {
 	case format != batchFormat:
 		return Batch{}, fmt.Errorf("format %d, expected %d", format, batchFormat)
 	}
-	var h batchHeader
-	if err := d.decode(&h); err != nil {
-		return Batch{}, err
+	r := d.fields()
+	h := r.batchHeader()
+	if r.err != nil {
+		return Batch{}, r.err
 	}
 	if h.Commands > MaxCommands {
 		return Batch{}, fmt.Errorf("%d commands, limit is %d", h.Commands, MaxCommands)
@@ -180,8 +181,8 @@ func (d *decoder) batch() (Batch, error) {
 		b.Commands = append(b.Commands, c)
 	}
 	if d.more() {
-		var counter uint64
-		if err := d.decode(&counter); err != nil {
+		counter, err := d.uint()
+		if err != nil {
 			return Batch{}, err
 		}
 		// A member would take such a batch for one without a counter, and append its own. Every replica
@@ -196,19 +197,30 @@ func (d *decoder) batch() (Batch, error) {
 
 // command reads one command. It skips the struct if the header is unrecognized.
 func (d *decoder) command() (Command, error) {
-	var header commandHeader
-	if err := d.decode(&header.code); err != nil {
+	code, err := d.uint()
+	if err != nil {
 		return nil, err
 	}
-	if err := d.decode((*uint64)(&header.since)); err != nil {
+	version, err := d.uint()
+	if err != nil {
 		return nil, err
 	}
+	header := commandHeader{code: code, since: Version(version)}
 	if header.since < firstVersion {
 		return nil, fmt.Errorf("version %d", header.since)
 	}
 	t := commandTypes[header]
-	if t == nil {
+	switch t {
+	case nil:
 		return Unknown{Code: header.code, Version: header.since}, d.decode(nil)
+	case reflect.TypeFor[Acquire]():
+		r := d.fields()
+		c := r.acquire()
+		return c, r.err
+	case reflect.TypeFor[Release]():
+		r := d.fields()
+		c := r.release()
+		return c, r.err
 	}
 	c := reflect.New(t)
 	if err := d.decode(c.Interface()); err != nil {

@@ -9,9 +9,12 @@ import (
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
 )
 
-// Two structs are too frequent for the library's reflection: every replica decodes an Acquire for each
-// lock, and a snapshot can have millions of requestRecords. This file handles them field by field.
-// The bytes are the same, as TestFields_MatchStructEncoding checks.
+// Four structs are too frequent for the library's reflection. Each lock has an Acquire and a Release, which
+// every replica decodes, each batch has a header, and a snapshot can have millions of requestRecords. This
+// file handles them field by field. The bytes are the same, as TestFields_MatchStructEncoding checks, except
+// that an empty slice is written as nil.
+//
+// The encoders check only the errors that they return, because they write to a bytes.Buffer.
 
 // fieldReader reads the fields of a value that has passed checkValue. It keeps the first error.
 type fieldReader struct {
@@ -54,8 +57,10 @@ func optional[T any](r *fieldReader) T {
 
 // The numbers of fields, including those of embedded structs.
 const (
+	headerFields  = 6
 	claimFields   = 2
 	acquireFields = 16
+	releaseFields = 2
 	recordFields  = 10
 )
 
@@ -70,8 +75,62 @@ func (r *fieldReader) claims(dst []Claim) []Claim {
 	return dst
 }
 
-func decodeAcquire(d *msgpack.Decoder, a *Acquire) error {
-	r := &fieldReader{d: d}
+func (r *fieldReader) owner() (o Owner) {
+	if n := readField(r, (*msgpack.Decoder).DecodeBytesLen); r.err == nil && n != len(o) {
+		r.err = fmt.Errorf("owner has %d bytes, expected %d", n, len(o))
+	}
+	if r.err == nil {
+		r.err = r.d.ReadFull(o[:])
+	}
+	return o
+}
+
+func (r *fieldReader) batchHeader() (h batchHeader) {
+	r.begin(headerFields)
+	h.Session = SessionID(r.uint())
+	h.Owner = r.owner()
+	h.Number = BatchNumber(r.uint())
+	nonces := max(0, readField(r, (*msgpack.Decoder).DecodeArrayLen))
+	h.Nonces = slices.Grow(h.Nonces, nonces)
+	for range nonces {
+		h.Nonces = append(h.Nonces, Nonce(r.uint()))
+	}
+	h.WallTime = r.int()
+	h.Commands = r.uint()
+	return h
+}
+
+func encodeBatchHeader(e *msgpack.Encoder, h *batchHeader) error {
+	_ = e.EncodeArrayLen(headerFields)
+	_ = e.EncodeUint(uint64(h.Session))
+	_ = e.EncodeBytes(h.Owner[:])
+	_ = e.EncodeUint(uint64(h.Number))
+	encodeSliceLen(e, len(h.Nonces))
+	for _, nonce := range h.Nonces {
+		_ = e.EncodeUint(uint64(nonce))
+	}
+	_ = e.EncodeInt(h.WallTime)
+	return e.EncodeUint(h.Commands)
+}
+
+func encodeSliceLen(e *msgpack.Encoder, n int) {
+	if n == 0 {
+		_ = e.EncodeNil()
+	} else {
+		_ = e.EncodeArrayLen(n)
+	}
+}
+
+func encodeClaims(e *msgpack.Encoder, claims []Claim) {
+	encodeSliceLen(e, len(claims))
+	for _, c := range claims {
+		_ = e.EncodeArrayLen(claimFields)
+		_ = e.EncodeString(c.Key)
+		_ = e.EncodeUint(uint64(c.Mode))
+	}
+}
+
+func (r *fieldReader) acquire() (a Acquire) {
 	r.begin(acquireFields)
 	a.Seq = Seq(r.uint())
 	a.Claims = r.claims(nil)
@@ -89,7 +148,45 @@ func decodeAcquire(d *msgpack.Decoder, a *Acquire) error {
 	a.Holding = optional[[]LeaseRef](r)
 	a.Nested = r.bool()
 	a.Tentative = r.bool()
-	return r.err
+	return a
+}
+
+func encodeAcquire(e *msgpack.Encoder, a Acquire) (err error) {
+	_ = e.EncodeArrayLen(acquireFields)
+	_ = e.EncodeUint(uint64(a.Seq))
+	encodeClaims(e, a.Claims)
+	_ = e.EncodeBool(a.Wait)
+	_ = e.EncodeInt(int64(a.TTL))
+	_ = e.EncodeInt(int64(a.MaxHold))
+	_ = e.EncodeString(a.RequestID)
+	_ = e.EncodeString(a.Metadata)
+	_ = e.EncodeString(a.Trace)
+	_ = e.EncodeUint(a.MaxWaiters)
+	_ = e.EncodeUint(uint64(a.Permits))
+	_ = e.EncodeUint(uint64(a.Capacity))
+	_ = e.EncodeInt(int64(a.MinHold))
+	_ = e.EncodeInt(int64(a.LockDelay))
+	if len(a.Holding) == 0 {
+		err = e.EncodeNil()
+	} else {
+		err = e.Encode(a.Holding)
+	}
+	_ = e.EncodeBool(a.Nested)
+	_ = e.EncodeBool(a.Tentative)
+	return err
+}
+
+func (r *fieldReader) release() (c Release) {
+	r.begin(releaseFields)
+	c.Seq = Seq(r.uint())
+	c.Abandoned = r.bool()
+	return c
+}
+
+func encodeRelease(e *msgpack.Encoder, c Release) error {
+	_ = e.EncodeArrayLen(releaseFields)
+	_ = e.EncodeUint(uint64(c.Seq))
+	return e.EncodeBool(c.Abandoned)
 }
 
 // decodeRequestRecord reuses rec.Claims.
@@ -109,19 +206,13 @@ func decodeRequestRecord(d *msgpack.Decoder, rec *requestRecord) error {
 	return r.err
 }
 
-// EncodeMsgpack implements [msgpack.CustomEncoder]. Only the last step can fail, because e writes to
-// a bytes.Buffer.
+// EncodeMsgpack implements [msgpack.CustomEncoder].
 func (rec *requestRecord) EncodeMsgpack(e *msgpack.Encoder) error {
 	_ = e.EncodeArrayLen(recordFields)
 	_ = e.EncodeUint(uint64(rec.Session))
 	_ = e.EncodeUint(uint64(rec.Seq))
 	_ = e.EncodeUint(uint64(rec.Phase))
-	_ = e.EncodeArrayLen(len(rec.Claims))
-	for _, c := range rec.Claims {
-		_ = e.EncodeArrayLen(claimFields)
-		_ = e.EncodeString(c.Key)
-		_ = e.EncodeUint(uint64(c.Mode))
-	}
+	encodeClaims(e, rec.Claims)
 	_ = e.EncodeInt(int64(rec.TTL))
 	_ = e.EncodeUint(rec.Ticket)
 	_ = e.EncodeInt(rec.Since)

@@ -137,7 +137,7 @@ func TestAppendBatch_Errors(t *testing.T) {
 		"command 0: <nil> is not a command":                               one(nil),
 		"command 0: *statemachine.CloseSession is not a command":          one(&CloseSession{}),
 		"command 0: unknown command with the known code 1 and version 1":  one(Unknown{Code: 1, Version: 1}),
-		"command 0: unknown command with the known code 99 and version 0": one(Unknown{Code: 99}),
+		"command 0: unknown command with the invalid version 0": one(Unknown{Code: 99}),
 		"string has 2097153 bytes, limit is 2097152":                      one(SetCatalog{Data: strings.Repeat("c", MaxCatalogBytes+1)}),
 		"limit is 4194304": many,
 	} {
@@ -221,6 +221,15 @@ func TestDecodeBatch_Errors(t *testing.T) {
 
 // AppendBatch leaves an Acquire to the library, so TestBatch_RoundTrip covers that.
 func TestFields_MatchStructEncoding(t *testing.T) {
+	header := testutil.Filled[batchHeader]()
+	for _, v := range []any{&header, &batchHeader{}, testutil.Filled[Acquire](), Acquire{}, testutil.Filled[Release](), Release{}} {
+		e := newEncoder(nil)
+		require.NoError(t, e.msgpack.Encode(v))
+		byFields := newEncoder(nil)
+		byFields.encode(v)
+		require.Equal(t, e.buf.Bytes(), byFields.buf.Bytes(), "%#v", v)
+	}
+
 	type plainRecord requestRecord // has no EncodeMsgpack
 	m := sampleMachine(t)
 	requests := m.sortedDelays()
