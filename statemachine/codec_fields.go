@@ -12,7 +12,7 @@ import (
 // Four structs are too frequent for the library's reflection. Each lock has an Acquire and a Release, which
 // every replica decodes, each batch has a header, and a snapshot can have millions of requestRecords. This
 // file handles them field by field. The bytes are the same, as TestFields_MatchStructEncoding checks, except
-// that an empty slice is written as nil.
+// that an empty slice is written and read as nil.
 //
 // The encoders check only the errors that they return, because they write to a bytes.Buffer.
 
@@ -145,7 +145,9 @@ func (r *fieldReader) acquire() (a Acquire) {
 	a.Capacity = uint32(r.uint())
 	a.MinHold = time.Duration(r.int())
 	a.LockDelay = time.Duration(r.int())
-	a.Holding = optional[[]LeaseRef](r)
+	if holding := optional[[]LeaseRef](r); len(holding) > 0 {
+		a.Holding = holding
+	}
 	a.Nested = r.bool()
 	a.Tentative = r.bool()
 	return a

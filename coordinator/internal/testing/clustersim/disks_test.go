@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"testing/synctest"
 	"time"
 
@@ -159,7 +160,9 @@ func (r *run) restartEmpty(n *node) *node {
 	}
 	r.crash(n, afterPowerLoss)
 	empty := r.replaceDisk(n)
-	if r.rng.IntN(2) == 0 && r.healthy {
+	// A process that is alone has no cluster to learn of. Its old binary would rightly bootstrap one.
+	alone := !slices.ContainsFunc(without(r.members, empty), (*node).running)
+	if r.rng.IntN(2) == 0 && r.healthy && !alone {
 		r.joinWithOldBinary(empty)
 	}
 	r.start(empty)
