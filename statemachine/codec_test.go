@@ -131,14 +131,14 @@ func TestAppendBatch_Errors(t *testing.T) {
 		many.Commands[i] = Acquire{Metadata: strings.Repeat("m", MaxMetadataBytes)}
 	}
 	for text, b := range map[string]Batch{
-		"command 0: array has 129 elements, limit is 128":                 one(Acquire{Claims: make([]Claim, MaxClaims+1)}),
-		"encode batch: array has 129 elements":                            {Nonces: make([]Nonce, MaxNonces+1)},
-		"4097 commands, limit is 4096":                                    {Commands: make([]Command, MaxCommands+1)},
-		"command 0: <nil> is not a command":                               one(nil),
-		"command 0: *statemachine.CloseSession is not a command":          one(&CloseSession{}),
-		"command 0: unknown command with the known code 1 and version 1":  one(Unknown{Code: 1, Version: 1}),
-		"command 0: unknown command with the invalid version 0": one(Unknown{Code: 99}),
-		"string has 2097153 bytes, limit is 2097152":                      one(SetCatalog{Data: strings.Repeat("c", MaxCatalogBytes+1)}),
+		"command 0: array has 129 elements, limit is 128":                one(Acquire{Claims: make([]Claim, MaxClaims+1)}),
+		"encode batch: array has 129 elements":                           {Nonces: make([]Nonce, MaxNonces+1)},
+		"4097 commands, limit is 4096":                                   {Commands: make([]Command, MaxCommands+1)},
+		"command 0: <nil> is not a command":                              one(nil),
+		"command 0: *statemachine.CloseSession is not a command":         one(&CloseSession{}),
+		"command 0: unknown command with the known code 1 and version 1": one(Unknown{Code: 1, Version: 1}),
+		"command 0: unknown command with the invalid version 0":          one(Unknown{Code: 99}),
+		"string has 2097153 bytes, limit is 2097152":                     one(SetCatalog{Data: strings.Repeat("c", MaxCatalogBytes+1)}),
 		"limit is 4194304": many,
 	} {
 		dst := []byte("before")

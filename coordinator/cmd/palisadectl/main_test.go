@@ -417,7 +417,7 @@ func TestStatus_ShowsLag(t *testing.T) {
 }
 
 func TestStatus_ShowsWarnings(t *testing.T) {
-	info := admin.Cluster{Warnings: []string{"first", "second"}}
+	info := admin.Cluster{Members: []admin.Member{{ID: 1}}, Warnings: []string{"first", "second"}}
 	var out strings.Builder
 	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
 	statusTable(table{writer}, info)
