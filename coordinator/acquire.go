@@ -283,7 +283,7 @@ func (c *Coordinator) acquireGroups(ctx context.Context, r *request, s *leaseSta
 func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState) callResult {
 	holding := r.enclosingLeases()
 	req := session.Request{
-		Wait: !r.try, TTL: r.ttl, MaxHold: r.maxHold,
+		Wait: !r.try, TTL: r.ttl, MaxHold: r.maxHold, Began: r.began,
 		RequestID: r.id, Metadata: r.metadata, Trace: r.trace, MaxWaiters: uint64(c.cfg.Limits.MaxWaiters),
 		Options: statemachine.Options{
 			Permits:   uint32(r.permits),
@@ -311,10 +311,12 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 			req.Deadline = min(deadline, c.now().Add(c.responseTimeout())) // the timer sets no deadline on ctx
 		}
 		req.Claims = part.claims
+		req.Followed = i == 0 && len(r.groups) > 1
 
 		var cl *call
 		if i > 0 {
 			otherGroups = true
+			req.FirstGroup = r.groups[0].group.id
 			cl = s.nextCall()
 		}
 		if cl == nil {

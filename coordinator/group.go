@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -38,6 +39,8 @@ type group struct {
 	// sent. The validity of every lease in the group is measured from it.
 	lastRenewal    atomic.Int64
 	renewalFailing atomic.Bool
+	limited        atomic.Bool   // see session.Session.Limited
+	backlogSource  atomic.Uint64 // see session.Session.BacklogSource
 	sessionID      atomic.Uint64
 	watchdog       wait.Watchdog
 	// lastSetFailed is set if the latest request for several groups to reach this one failed here. See roundSize.
@@ -50,6 +53,7 @@ type group struct {
 	leases     map[session.Ref]*groupLease
 	roundTrips map[session.Ref]chan struct{}
 
+	needsCredit  bool          // the session has requested credit, and updateFlow has not passed that on
 	persistentAt clock.Instant // when to report a renewal failure as persistent
 	persistent   bool          // the current failure has been reported as persistent
 
@@ -192,6 +196,7 @@ func (g *group) run() {
 		if g.pacer.Step(g.session.Settled(), g.session.HasBatch(now), g.session.Unconfirmed()) {
 			g.step((*session.Session).Flush, now)
 		}
+		g.updateFlow(now)
 		if now >= g.persistentAt {
 			g.persistentAt = never
 			g.persistent = true
@@ -211,6 +216,29 @@ func (g *group) run() {
 			g.yieldToCallers()
 		}
 	}
+}
+
+// updateFlow publishes the session's state of flow control, and passes on its request for credit.
+//
+// That request waits while another group has a backlog of calls whose first parts this one has granted:
+//
+//  1. Callers overload groups 1 and 2 with AcquireAll. Group 1 happens to get more of the disk.
+//  2. It grants more first parts than group 2 can complete, and their callers give up.
+//  3. The disk stays busy with those grants and their withdrawals, and hardly any call succeeds.
+func (g *group) updateFlow(now clock.Instant) {
+	g.limited.Store(g.session.Limited())
+	source := uint64(g.session.BacklogSource(now))
+	if previous := g.backlogSource.Swap(source); previous != source && previous != 0 {
+		g.view.groups[previous-1].inputs.Wake()
+	}
+	hasOurBacklog := func(other *group) bool { return other.backlogSource.Load() == uint64(g.id) }
+	if !g.needsCredit || slices.ContainsFunc(g.view.groups, hasOurBacklog) {
+		return
+	}
+	g.needsCredit = false
+	g.route.RequestCredit(func(credit protocol.Credit) {
+		g.inputs.Put(func(s *session.Session, now clock.Instant) { s.Credit(credit, now) })
+	})
 }
 
 func (g *group) nextWakeup(now clock.Instant) time.Duration {
@@ -286,6 +314,8 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 	switch e := e.(type) {
 	case session.Send:
 		g.propose(e)
+	case session.RequestCredit:
+		g.needsCredit = true
 	case session.Granted:
 		g.granted(e, now)
 	case session.Queued:

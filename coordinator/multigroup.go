@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -30,8 +31,8 @@ type round struct {
 // roundSize returns how many of the remaining parts of a request to ask for at once.
 func roundSize(parts []groupClaims) int {
 	for i, part := range parts {
-		// The group is unlikely to answer, so later parts would only be withdrawn again.
-		if part.group.renewalFailing.Load() {
+		// The group is unlikely to answer soon, so later parts would only be withdrawn again.
+		if part.group.renewalFailing.Load() || part.group.limited.Load() {
 			return i + 1
 		}
 		// Suppose A and B call TryAcquireAll for keys a and b in a loop. A gets a, and B gets b. B
@@ -56,6 +57,8 @@ func (s *leaseState) startRound(parts []groupClaims, req session.Request) *call 
 	later.Wait = false
 	later.Holding = nil
 	later.Nested = false
+	later.Followed = false
+	later.FirstGroup = cmp.Or(req.FirstGroup, parts[0].group.id)
 	later.Tentative = true // see tentativeWait
 
 	// Hold mu until all calls are submitted. Otherwise the answer to the first could withdraw a

@@ -45,12 +45,22 @@ func (b *Batch) nonceOf(number BatchNumber) (Nonce, bool) {
 	return 0, false
 }
 
+// withoutDrop returns the commands before a final Drop, and the number of commands that it has replaced.
+func (b *Batch) withoutDrop() (commands []Command, dropped int) {
+	if last := len(b.Commands) - 1; last >= 0 {
+		if drop, ok := b.Commands[last].(Drop); ok {
+			return b.Commands[:last], int(drop.Commands)
+		}
+	}
+	return b.Commands, 0
+}
+
 // MaxRaiseCounter is the highest Batch.RaiseCounter that takes effect. It is half of the range, so
 // that no value can leave a group without tokens.
 const MaxRaiseCounter = uint64(token.Max+1) / 2
 
 // Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel],
-// [Release], [ConfirmUse] and [CloseSession], and a member may replace an Acquire with [Deny].
+// [Release], [ConfirmUse] and [CloseSession], and a member may replace some with [Deny] or [Drop].
 // Control batches contain [OpenSession], [Expire],
 // [ExpireMaxHold], [AdvanceTimer], [Resume], [Revoke], [Detach], [ExtendDetached], [ReleaseDetached],
 // [Upgrade] and [SetCatalog], which are
@@ -166,6 +176,12 @@ type ConfirmUse struct{ Seq Seq }
 // more than one [Expire] could end, the session remains until the leader
 // has expired the rest. It accepts no further commands.
 type CloseSession struct{}
+
+// Drop takes the place of the last commands of a session's batch, if the member that proposes it has no
+// room for them. The rest of the batch takes effect, and [Applied] reports them as dropped. As with [Deny],
+// the member cannot tell the session itself, because another may have proposed a complete copy. Drop is
+// invalid unless it is the last command.
+type Drop struct{ Commands uint16 }
 
 // OpenSession creates a session and results in a [SessionOpened] or
 // [SessionRejected] event. It is a no-op if Owner already has a session. It must
@@ -306,6 +322,7 @@ func (AdvanceTimer) command()  {}
 func (Resume) command()        {}
 func (Revoke) command()        {}
 func (ConfirmUse) command()    {}
+func (Drop) command()          {}
 func (Unknown) command()       {}
 
 // Limits on a batch. They affect outcomes, so changing one requires a new machine

@@ -59,6 +59,7 @@ var commandTypes = map[commandHeader]reflect.Type{
 	{15, firstVersion}: reflect.TypeFor[Detach](),
 	{16, firstVersion}: reflect.TypeFor[ExtendDetached](),
 	{17, firstVersion}: reflect.TypeFor[ReleaseDetached](),
+	{18, firstVersion}: reflect.TypeFor[Drop](),
 }
 
 // commandHeaders is the inverse of commandTypes.

@@ -54,7 +54,7 @@ func sampleBatches() map[string]Batch {
 		"session_options": {Session: 7, Owner: sampleOwner, Number: 1, Commands: []Command{
 			Acquire{Seq: 1, Claims: []Claim{{"a", Shared}, {"b", Exclusive}}, TTL: time.Second},
 			inMode(waitFor(2, "s"), Semaphore, sampleOptions), Release{Seq: 1, Abandoned: true},
-			ConfirmUse{Seq: 2},
+			ConfirmUse{Seq: 2}, Drop{MaxCommands},
 		}},
 		"session_denied": {Session: 7, Owner: sampleOwner, Number: 1, Commands: []Command{
 			Deny{1, Denial{Right: RightLock, Claim: MaxClaims - 1}}, Deny{2, Denial{Right: RightTTL, Limit: int64(time.Minute)}},

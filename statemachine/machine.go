@@ -168,10 +168,13 @@ func (m *Machine) applySessionBatch(b *Batch) {
 	if s.empty() {
 		s.account.updateIdle(s)
 	}
-	m.emit(Applied{Session: s.ID, Number: b.Number, Nonce: s.LastNonce})
-	for i, c := range b.Commands {
+	commands, dropped := b.withoutDrop()
+	applied := Applied{Session: s.ID, Number: b.Number, Nonce: s.LastNonce, Dropped: dropped}
+	m.emit(applied)
+	for i, c := range commands {
 		if m.work.commands >= m.maxEntryKeys {
-			m.events[0] = Applied{Session: s.ID, Number: b.Number, Nonce: s.LastNonce, Dropped: len(b.Commands) - i}
+			applied.Dropped += len(commands) - i
+			m.events[0] = applied
 			return
 		}
 		m.applySessionCommand(s, c, commandInfo{session: s.ID, number: b.Number, ordinal: i, seq: seqOf(c)})

@@ -92,6 +92,18 @@ func TestWork_DropsCommandsBeyondLimit(t *testing.T) {
 	require.Equal(t, Stats{Sessions: members}, g.m.Stats())
 }
 
+func TestDrop_AddsToDroppedCommands(t *testing.T) {
+	g := newGroup(t)
+	events := g.apply(g.batch(1, Drop{3}))
+	require.Len(t, events, 1)
+	require.Equal(t, 3, events[0].(Applied).Dropped)
+
+	acquires := repeat(fullRequests+2, func(seq Seq) Command { return acquire(seq, ownKeys(seq)...) })
+	events = g.apply(g.batch(1, append(acquires, Drop{3})...))
+	require.Equal(t, 2+3, events[0].(Applied).Dropped)
+	require.Equal(t, fullRequests, g.m.Stats().Leases)
+}
+
 func TestWork_LimitsKeysOfExpiry(t *testing.T) {
 	g := newGroup(t)
 	g.sendAll(1, repeat(2*fullRequests+1, func(seq Seq) Command { return acquire(seq, ownKeys(seq)...) }))

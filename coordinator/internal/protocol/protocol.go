@@ -53,6 +53,10 @@ type Member interface {
 	// timeout. Only the Sink reports whether the batch took effect.
 	Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, failed func())
 
+	// RequestCredit calls onCredit, which must not block, once the group has room for acquires of the
+	// process. It replaces an unanswered request. There is no answer if the Member fails first.
+	RequestCredit(group statemachine.GroupID, onCredit func(Credit))
+
 	// Done returns a channel that is closed when the Member can no longer be used.
 	Done() <-chan struct{}
 }
@@ -75,6 +79,18 @@ type Replicas interface {
 	// WaitKey blocks for as long as the key has this Key.Digest, like a KeyQuery with Unchanged set,
 	// but builds no result. Package relay uses it to wait first and read later.
 	WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error
+
+	// LogBytes returns the size of all entries that the replicas have written so far. It does not block.
+	LogBytes() uint64
+}
+
+// LocalReplicas is Replicas with flow control, for the member's own process. Its Propose may truncate a
+// batch, or ignore it without calling done.
+type LocalReplicas interface {
+	Replicas
+
+	// RequestCredit is like that of Member.
+	RequestCredit(group statemachine.GroupID, onCredit func(Credit))
 }
 
 // Host is the part of a member that a client does not have: its replicas, their life cycle
@@ -135,7 +151,7 @@ type Host interface {
 // A process can outlive its replicas. They stop when their storage fails, and the node continues
 // with new ones after it has replaced its store.
 type Local struct {
-	Replicas Replicas
+	Replicas LocalReplicas
 	Done     <-chan struct{} // closed when Replicas have stopped for good
 	Cluster  Cluster
 	MaxBytes uint64 // for the member's own sessions; see statemachine.OpenSession

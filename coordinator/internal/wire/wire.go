@@ -75,8 +75,9 @@ const (
 	OpCancel  Op = 5 // ends a query or admin request
 	OpAdmin   Op = 6
 	OpPing    Op = 7 // answered at once, with only its ID
+	OpCredit  Op = 8 // answered with Response.Credit when the group has room for acquires
 
-	lastOp = OpPing
+	lastOp = OpCredit
 )
 
 // Request is a message from the process after the handshake.
@@ -150,6 +151,7 @@ type Response struct {
 	Events []Event                    `cbor:"7,keyasint,omitzero"`
 	State  *statemachine.SessionState `cbor:"8,keyasint,omitzero"`
 	Leader *protocol.LeaderInfo       `cbor:"9,keyasint,omitzero"`
+	Credit *protocol.Credit           `cbor:"16,keyasint,omitzero"`
 
 	// The result of a query or admin request.
 	ID     uint64                `cbor:"10,keyasint,omitzero"`

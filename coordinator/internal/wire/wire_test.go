@@ -28,7 +28,7 @@ func marshal(t testing.TB, message any) []byte {
 // silently change the protocol.
 func TestGolden(t *testing.T) {
 	header := fmt.Sprintf("version %d\nowner %x\nops %d\nend reasons %d\nreject reasons %d\n", protocol.Version, Secret{1}.Owner(),
-		[]Op{OpAttach, OpDetach, OpPropose, OpQuery, OpCancel, OpAdmin, OpPing},
+		[]Op{OpAttach, OpDetach, OpPropose, OpQuery, OpCancel, OpAdmin, OpPing, OpCredit},
 		[]sm.EndReason{sm.EndReleased, sm.EndCanceled, sm.EndExpired, sm.EndMaxHold, sm.EndClosed, sm.EndAbandoned, sm.EndRevoked},
 		[]sm.CommandRejectReason{sm.RejectedLocked, sm.RejectedQueueFull, sm.RejectedInvalid, sm.RejectedVersion, sm.RejectedExhausted, sm.RejectedQuota, sm.RejectedNoSession, sm.RejectedMismatch})
 	protocoltest.CheckGolden(t, header,

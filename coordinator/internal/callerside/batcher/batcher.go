@@ -41,10 +41,10 @@ const (
 
 // Inflight is a batch that has been sent and whose outcome is not yet known.
 type Inflight struct {
-	Number   statemachine.BatchNumber
-	Commands []statemachine.Command
-	Acquires int    // the number of Acquire commands
-	Data     []byte // encoded batch, identical for every attempt
+	Number       statemachine.BatchNumber
+	Commands     []statemachine.Command
+	AcquireBytes int    // the protocol.CommandBytes of the Acquire commands
+	Data         []byte // encoded batch, identical for every attempt
 	// FirstSend is the time just before the first attempt. Retries do not change it,
 	// because the first attempt may be the one that is applied.
 	FirstSend clock.Instant
@@ -64,7 +64,7 @@ const maxSmallBytes = 256
 func (f *Inflight) Large() bool {
 	size := 0
 	for _, c := range f.Commands {
-		size += sizeOf(c)
+		size += protocol.CommandBytes(c)
 	}
 	return size > maxSmallBytes
 }
@@ -75,14 +75,14 @@ type Batcher struct {
 	session  statemachine.SessionID
 	next     statemachine.BatchNumber
 	inflight []*Inflight // sorted by number
-	// releases and acquires are FIFO queues of pending commands. releases has those for which
-	// IsRelease is true, and acquires has the rest, including ConfirmUse. wanted has the seq of each
-	// pending Acquire. Withdraw removes a seq from wanted immediately, and its command from
-	// acquires lazily.
+	// These are FIFO queues of pending commands, in the order in which batches take from them. releases
+	// has all but Acquire commands. wanted has the seq of each pending Acquire. Withdraw removes a seq
+	// from wanted immediately, and its command from its queue lazily.
 	releases  []statemachine.Command
+	urgent    []statemachine.Command // see AddUrgent
 	acquires  []statemachine.Command
 	wanted    map[statemachine.Seq]struct{}
-	withdrawn int // withdrawn commands still in acquires
+	withdrawn int // withdrawn commands still in a queue
 	// settled is the last batch number applied. The next two fields describe that batch.
 	settled      statemachine.BatchNumber
 	settledSend  clock.Instant
@@ -115,18 +115,22 @@ func (b *Batcher) Add(c statemachine.Command) {
 	if c == (statemachine.CloseSession{}) && b.closeFrom == 0 {
 		b.closeFrom = b.next
 	}
-	if IsRelease(c) {
-		end := len(b.releases)
-		if end > 0 && b.releases[end-1] == (statemachine.CloseSession{}) {
-			end--
-		}
-		b.releases = slices.Insert(b.releases, end, c)
+	if a, ok := c.(statemachine.Acquire); ok {
+		b.acquires = append(b.acquires, c)
+		b.wanted[a.Seq] = struct{}{}
 		return
 	}
-	b.acquires = append(b.acquires, c)
-	if a, ok := c.(statemachine.Acquire); ok {
-		b.wanted[a.Seq] = struct{}{}
+	end := len(b.releases)
+	if end > 0 && b.releases[end-1] == (statemachine.CloseSession{}) {
+		end--
 	}
+	b.releases = slices.Insert(b.releases, end, c)
+}
+
+// AddUrgent is like Add, but a passes the Acquire commands that Add has queued.
+func (b *Batcher) AddUrgent(a statemachine.Acquire) {
+	b.urgent = append(b.urgent, a)
+	b.wanted[a.Seq] = struct{}{}
 }
 
 // IsRelease reports whether c is a Release, Cancel or CloseSession.
@@ -147,7 +151,8 @@ func (b *Batcher) Withdraw(seq statemachine.Seq) bool {
 	}
 	delete(b.wanted, seq)
 	b.withdrawn++
-	if b.withdrawn > len(b.acquires)/2 {
+	if b.withdrawn > len(b.wanted) {
+		b.urgent = slices.DeleteFunc(b.urgent, b.isWithdrawn)
 		b.acquires = slices.DeleteFunc(b.acquires, b.isWithdrawn)
 		b.withdrawn = 0
 		b.shrink()
@@ -169,7 +174,8 @@ func (b *Batcher) shrink() {
 	if len(b.releases) == 0 {
 		b.releases = nil
 	}
-	if len(b.acquires) == 0 {
+	if len(b.urgent)+len(b.acquires) == 0 {
+		b.urgent = nil
 		b.acquires = nil
 		b.wanted = map[statemachine.Seq]struct{}{}
 	}
@@ -178,36 +184,28 @@ func (b *Batcher) shrink() {
 // DropPending discards all pending commands.
 func (b *Batcher) DropPending() {
 	b.releases = nil
+	b.urgent = nil
 	b.acquires = nil
 	b.withdrawn = 0
 	b.shrink()
 }
 
 // Pending returns the number of commands not yet in a batch.
-func (b *Batcher) Pending() int { return len(b.releases) + len(b.acquires) - b.withdrawn }
+func (b *Batcher) Pending() int { return len(b.releases) + len(b.wanted) }
 
 // PendingAcquires returns the number of Acquire commands not yet in a batch.
 func (b *Batcher) PendingAcquires() int { return len(b.wanted) }
 
-// OldestAcquire returns the seq of the first of those, or 0 if there is none or a ConfirmUse precedes it.
-func (b *Batcher) OldestAcquire() statemachine.Seq {
-	for len(b.acquires) > 0 && b.isWithdrawn(b.acquires[0]) {
-		b.acquires = b.acquires[1:]
+// OldestUrgent returns the seq of the first of those that AddUrgent has queued, or 0.
+func (b *Batcher) OldestUrgent() statemachine.Seq {
+	for len(b.urgent) > 0 && b.isWithdrawn(b.urgent[0]) {
+		b.urgent = b.urgent[1:]
 		b.withdrawn--
 	}
-	if len(b.acquires) == 0 {
+	if len(b.urgent) == 0 {
 		return 0
 	}
-	oldest, _ := b.acquires[0].(statemachine.Acquire)
-	return oldest.Seq
-}
-
-// InflightAcquires returns the number of Acquire commands in flight.
-func (b *Batcher) InflightAcquires() (n int) {
-	for _, f := range b.inflight {
-		n += f.Acquires
-	}
-	return n
+	return b.urgent[0].(statemachine.Acquire).Seq
 }
 
 // Inflight returns the inflight batches, sorted by number. The slice is valid
@@ -235,9 +233,6 @@ func (b *Batcher) RecordRoundTrip(f *Inflight, now clock.Instant) {
 		b.roundTrip = elapsed
 	}
 }
-
-// RoundTrip estimates the time that a batch takes if it does not queue. It returns 0 if that is unknown.
-func (b *Batcher) RoundTrip() time.Duration { return b.roundTrip }
 
 // ForgetRoundTrip must be called when batches begin to take another path.
 func (b *Batcher) ForgetRoundTrip() { b.roundTrip = 0 }
@@ -285,12 +280,12 @@ func (b *Batcher) HasRoom(now clock.Instant) bool {
 
 // Build creates the next batch from as many pending commands as fit and marks it
 // as sent at now. The batch may be empty, in which case it only renews the
-// session. wall is the time in Unix nanoseconds, for display only. The batch has at most
-// maxAcquires Acquire commands. If that is 0, it has only releases.
+// session. wall is the time in Unix nanoseconds, for display only. Build adds Acquire commands until
+// they have acquireBytes, as protocol.CommandBytes counts. It discards those for which discard is true.
 //
 // If the batch cannot be encoded, Build drops its commands and returns an error.
-func (b *Batcher) Build(now clock.Instant, wall int64, nonce statemachine.Nonce, maxAcquires int) (*Inflight, error) {
-	return b.build(now, wall, nonce, b.take(maxAcquires))
+func (b *Batcher) Build(now clock.Instant, wall int64, nonce statemachine.Nonce, acquireBytes int, discard func(statemachine.Seq) bool) (*Inflight, error) {
+	return b.build(now, wall, nonce, b.take(acquireBytes, discard))
 }
 
 // BuildEmpty is like Build, but leaves all commands pending. It needs no room, but must follow a
@@ -321,7 +316,7 @@ func (b *Batcher) build(now clock.Instant, wall int64, nonce statemachine.Nonce,
 	f := &Inflight{Number: b.next, Commands: commands, Data: data, FirstSend: now, nonce: nonce}
 	for _, c := range commands {
 		if _, ok := c.(statemachine.Acquire); ok {
-			f.Acquires++
+			f.AcquireBytes += protocol.CommandBytes(c)
 		}
 	}
 	f.afterIdle = len(b.inflight) == 0 && now.Sub(b.settledSend) >= idleTime
@@ -331,7 +326,7 @@ func (b *Batcher) build(now clock.Instant, wall int64, nonce statemachine.Nonce,
 }
 
 // take dequeues the commands for one batch.
-func (b *Batcher) take(maxAcquires int) []statemachine.Command {
+func (b *Batcher) take(acquireBytes int, discard func(statemachine.Seq) bool) []statemachine.Command {
 	var taken []statemachine.Command
 	size := 0
 	keys := 0 // of the Acquire commands; the group would drop any beyond its limit
@@ -342,7 +337,8 @@ func (b *Batcher) take(maxAcquires int) []statemachine.Command {
 			if len(taken) == MaxCommands || size >= MaxBytes || keys >= statemachine.MaxEntryKeys {
 				break
 			}
-			if maxAcquires == 0 && !IsRelease(c) {
+			a, isAcquire := c.(statemachine.Acquire)
+			if isAcquire && acquireBytes <= 0 {
 				break
 			}
 			consumed++
@@ -350,38 +346,28 @@ func (b *Batcher) take(maxAcquires int) []statemachine.Command {
 				b.withdrawn--
 				continue
 			}
-			if a, ok := c.(statemachine.Acquire); ok {
+			if isAcquire {
 				delete(b.wanted, a.Seq)
+				if discard(a.Seq) {
+					continue
+				}
 				keys += len(a.Claims)
-				maxAcquires--
+				acquireBytes -= protocol.CommandBytes(c)
 			}
 			taken = append(taken, c)
-			size += sizeOf(c)
+			size += protocol.CommandBytes(c)
 		}
 		return slices.Delete(list, 0, consumed)
 	}
 	b.releases = from(b.releases)
+	b.urgent = from(b.urgent)
 	b.acquires = from(b.acquires)
 	b.shrink()
 	return taken
 }
 
 // HasRelease reports whether a Release, Cancel or CloseSession is pending.
-func (b *Batcher) HasRelease() bool { return len(b.releases) > 0 }
-
-// sizeOf estimates the encoded size of c in bytes.
-func sizeOf(c statemachine.Command) int {
-	const frame = 48
-	a, ok := c.(statemachine.Acquire)
-	if !ok {
-		return frame
-	}
-	size := 2*frame + len(a.RequestID) + len(a.Metadata) + len(a.Trace) + 32*len(a.Holding)
-	for _, claim := range a.Claims {
-		size += len(claim.Key) + 8
-	}
-	return size
-}
+func (b *Batcher) HasRelease() bool { return slices.ContainsFunc(b.releases, IsRelease) }
 
 // ErrNotSent means that the group applied a batch that this Batcher never
 // built, so another process must be using the session, for example a clone of this

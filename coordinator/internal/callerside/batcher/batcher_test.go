@@ -14,6 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wire"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -44,7 +46,7 @@ func build(t *testing.T, b *Batcher, now time.Duration, commands ...statemachine
 	for _, c := range commands {
 		b.Add(c)
 	}
-	f, err := b.Build(clock.Instant(now), 1, 0, MaxCommands)
+	f, err := b.Build(clock.Instant(now), 1, 0, math.MaxInt, keep)
 	require.NoError(t, err)
 	return f
 }
@@ -254,7 +256,7 @@ func TestBuild_ReleasesOnly(t *testing.T) {
 		b.Add(c)
 	}
 	require.True(t, b.HasRelease())
-	f, err := b.Build(0, 1, 0, 0)
+	f, err := b.Build(0, 1, 0, 0, keep)
 	require.NoError(t, err)
 	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: 7}, statemachine.Cancel{Seq: 8}, statemachine.CloseSession{}}, f.Commands)
 	require.False(t, b.HasRelease())
@@ -304,11 +306,11 @@ func TestBatcher_MatchesModel(t *testing.T) {
 				}
 			case 7:
 				releasesOnly := random.Intn(2) == 0
-				maxAcquires := MaxCommands
+				acquireBytes := math.MaxInt
 				if releasesOnly {
-					maxAcquires = 0
+					acquireBytes = 0
 				}
-				f, err := b.Build(0, 1, 0, maxAcquires)
+				f, err := b.Build(0, 1, 0, acquireBytes, keep)
 				require.NoError(t, err)
 				var want, rest []statemachine.Command
 				for _, c := range model {
@@ -400,25 +402,30 @@ func TestBuild_MaxBytes(t *testing.T) {
 	require.Less(t, MaxBytes+len(one), statemachine.MaxBatchBytes)
 }
 
-func TestSizeOf_UpperBound(t *testing.T) {
+// protocol.CommandBytes is too low for large numbers. A full batch must fit in a frame nevertheless.
+func TestBuild_EstimateKeepsBatchWithinFrame(t *testing.T) {
 	const large = 1<<64 - 1
 	empty, err := statemachine.AppendBatch(nil, statemachine.Batch{})
 	require.NoError(t, err)
+	last, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: []statemachine.Command{largestAcquire(large)}})
+	require.NoError(t, err)
+	allowedError := (wire.MaxRequestBytes - MaxBytes - len(last)) / MaxCommands
 	small := acquire(large)
+	small.MinHold, small.LockDelay = statemachine.MaxMinHold, statemachine.MaxLockDelay
 	small.TTL, small.MaxHold, small.MaxWaiters = 1<<62, 1<<62, large
 	for _, c := range []statemachine.Command{
 		statemachine.Release{Seq: large}, statemachine.Cancel{Seq: large}, statemachine.CloseSession{}, small, largestAcquire(large),
 	} {
 		data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: []statemachine.Command{c}})
 		require.NoError(t, err)
-		require.GreaterOrEqual(t, sizeOf(c), len(data)-len(empty), "%T", c)
+		require.GreaterOrEqual(t, protocol.CommandBytes(c)+allowedError, len(data)-len(empty), "%T", c)
 	}
 }
 
 func TestBuild_EncodingError(t *testing.T) {
 	b := newBatcher()
 	b.Add(acquire(1, make([]string, statemachine.MaxClaims+1)...))
-	_, err := b.Build(0, 1, 0, MaxCommands)
+	_, err := b.Build(0, 1, 0, math.MaxInt, keep)
 	require.ErrorContains(t, err, "batch 1")
 	require.Zero(t, b.Pending())
 	require.Empty(t, b.Inflight())
@@ -481,3 +488,6 @@ func TestBatcher_FreesMemory(t *testing.T) {
 		require.Empty(t, build(t, b, 0).Commands)
 	})
 }
+
+// keep is the argument of Build that discards nothing.
+func keep(statemachine.Seq) bool { return false }

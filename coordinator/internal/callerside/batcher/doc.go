@@ -7,7 +7,7 @@
 // numbers. Inflight batches below n have then been overtaken, and the caller
 // decides which of their commands to resubmit.
 //
-// Release, Cancel and CloseSession commands are sent before pending Acquire
+// Acquire commands are sent after all other pending
 // commands. A resubmitted release therefore still precedes the session's unsent
 // requests for the same key.
 //

@@ -56,6 +56,7 @@ type Conn struct {
 	monitor *monitor // set by Monitor
 
 	queries, admins chan struct{} // semaphores
+	onCredit        sync.Map      // the last argument of RequestCredit, by group
 
 	mu     sync.Mutex
 	lastID uint64
@@ -214,6 +215,12 @@ func (c *Conn) Propose(group statemachine.GroupID, batch []byte, _ time.Duration
 // ProposeWithin is like Propose, but lets the member hold back the batch for up to delay.
 func (c *Conn) ProposeWithin(group statemachine.GroupID, batch []byte, delay time.Duration) {
 	c.send(wire.Request{Op: wire.OpPropose, Group: group, Batch: batch, Delay: delay})
+}
+
+// RequestCredit implements protocol.Member.
+func (c *Conn) RequestCredit(group statemachine.GroupID, onCredit func(protocol.Credit)) {
+	c.onCredit.Store(group, onCredit)
+	c.send(wire.Request{Op: wire.OpCredit, Group: group})
 }
 
 // Accepting implements protocol.Member. It reflects the member's last response.
@@ -404,6 +411,10 @@ func (rr *responseReader) handle(r *wire.Response) error {
 		c.deliver(r)
 	case r.State != nil:
 		return rr.addPage(r)
+	case r.Credit != nil:
+		if onCredit, ok := c.onCredit.Load(r.Group); ok {
+			onCredit.(func(protocol.Credit))(*r.Credit)
+		}
 	case r.Leader != nil:
 		rr.sink(r.Group).Leader(*r.Leader)
 	case len(r.Events) > 0:

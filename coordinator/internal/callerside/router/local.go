@@ -12,7 +12,7 @@ import (
 // localMember implements protocol.Member with the replicas of this process.
 type localMember struct {
 	protocol.Reader
-	replicas protocol.Replicas
+	replicas protocol.LocalReplicas
 	done     <-chan struct{}
 	owner    statemachine.Owner
 	open     []byte // the log entry that opens the session
@@ -84,8 +84,9 @@ func (r *Router) restartSessions(old *Router) {
 // noMember is the target of a route that has not chosen a member. It delivers no events.
 type noMember struct{ protocol.Reader }
 
-func (noMember) Attach(statemachine.GroupID) {}
-func (noMember) Detach(statemachine.GroupID) {}
+func (noMember) Attach(statemachine.GroupID)                               {}
+func (noMember) Detach(statemachine.GroupID)                               {}
+func (noMember) RequestCredit(statemachine.GroupID, func(protocol.Credit)) {}
 
 // Propose implements protocol.Member. The session proposes again when the route has found a member.
 func (noMember) Propose(statemachine.GroupID, []byte, time.Duration, func()) {}
@@ -142,6 +143,11 @@ func (m *localMember) Propose(group statemachine.GroupID, batch []byte, timeout 
 			failed()
 		}
 	})
+}
+
+// RequestCredit implements protocol.Member.
+func (m *localMember) RequestCredit(group statemachine.GroupID, onCredit func(protocol.Credit)) {
+	m.replicas.RequestCredit(group, onCredit)
 }
 
 // Done implements protocol.Member.

@@ -217,6 +217,15 @@ func (rt *Route) Propose(s session.Send) {
 	}
 }
 
+// RequestCredit asks the current member for credit. A switch of members loses the request.
+func (rt *Route) RequestCredit(onCredit func(protocol.Credit)) {
+	rt.proposing.Store(true)
+	rt.waiting.Store(true)
+	current := rt.current.Load()
+	current.RequestCredit(rt.Group, onCredit)
+	rt.expectResponse(current.target)
+}
+
 // Query reads the group's state. The result reflects at least the entries already
 // delivered to the Sink. Query retries until ctx is done or the Router is closed,
 // and then returns the error of the last attempt. It returns protocol.ErrOverQuota and

@@ -31,6 +31,10 @@ type Send struct {
 	Delay time.Duration
 }
 
+// RequestCredit instructs the driver to ask the member for credit, and to pass the answer to
+// Session.Credit.
+type RequestCredit struct{}
+
 // Granted delivers a lease. It is valid until Session.LastRenewal + 0.9*TTL, or
 // until MaxHoldEnd if that is nonzero and earlier.
 type Granted struct {
@@ -125,6 +129,7 @@ type Closed struct{}
 type Fatal struct{ Err error }
 
 func (Send) effect()          {}
+func (RequestCredit) effect() {}
 func (Granted) effect()       {}
 func (Queued) effect()        {}
 func (Rejected) effect()      {}

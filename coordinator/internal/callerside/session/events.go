@@ -145,7 +145,9 @@ func (s *Session) onApplied(e statemachine.Applied, now clock.Instant) *batcher.
 	s.settledAt = now
 	if batch != nil {
 		s.batcher.RecordRoundTrip(batch, now)
-		s.congestion.applied(s.batcher, batch, s.lastIndex, now)
+		if e.Dropped > 0 && batch.AcquireBytes > 0 { // the acquires are at the end
+			s.onAcquireDropped(now)
+		}
 		s.renewed(batch.FirstSend)
 	}
 	return batch
@@ -182,7 +184,7 @@ func (s *Session) completeRoundTrips(number statemachine.BatchNumber) {
 }
 
 // commandDropped handles a command that can no longer take effect because its
-// batch was overtaken, or had reached statemachine.MaxEntryKeys before it.
+// batch was overtaken, or ended before it; see statemachine.Applied.Dropped.
 func (s *Session) commandDropped(c statemachine.Command) {
 	switch c := c.(type) {
 	case statemachine.Acquire:

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/scenariotest"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
@@ -25,6 +26,7 @@ import (
 //	                              start over with a group that has no sessions
 //	acquire NAME KEY... [ttl=10s] [max-hold=D] [max-waiters=N]
 //	    [min-hold=D] [lock-delay=D] [capacity=N] [holding=SEQ]
+//	    [timeout=D] [followed=1] [first-group=N]
 //	                              with a capacity, request one permit
 //	try NAME KEY...               like acquire, but without waiting
 //	try-tentative NAME KEY...     like try, with Options.Tentative
@@ -34,6 +36,7 @@ import (
 //	round-trip|cancel-round-trip NAME
 //	close
 //	resend
+//	credit BYTES [busy]           with a latency of 100ms
 //	fail N [attempt=N]            AttemptFailed for batch N
 //	advance D                     advance the clock, flushing as Next requires
 //	jump D                        advance the clock without flushing
@@ -41,6 +44,7 @@ import (
 // These commands control the group:
 //
 //	deliver|drop N...             apply or discard batches
+//	truncate N KEEP               apply only the first commands of a batch
 //	other SESSION acquire|try|cancel|release SEQ KEY...
 //	                              apply a command from another session
 //	expire [last=N] [ttl=10s]     apply a leader command
@@ -160,12 +164,18 @@ func claims(keys []string) []statemachine.Claim {
 	return all
 }
 
-func parseRequest(c *scenariotest.Command) Request {
+func parseRequest(c *scenariotest.Command, now clock.Instant) Request {
 	r := Request{
 		Claims: claims(c.Args()[1:]), Wait: c.Verb == "acquire",
 		TTL: c.Duration("ttl", 10*time.Second), MaxHold: c.Duration("max-hold", 0), MaxWaiters: c.Uint("max-waiters", 0),
 		Options: statemachine.Options{MinHold: c.Duration("min-hold", 0), LockDelay: c.Duration("lock-delay", 0)},
 	}
+	r.Began = now
+	if timeout := c.Duration("timeout", 0); timeout > 0 {
+		r.Deadline = now.Add(timeout)
+	}
+	r.Followed = c.Uint("followed", 0) > 0
+	r.FirstGroup = statemachine.GroupID(c.Uint("first-group", 0))
 	r.Tentative = c.Verb == "try-tentative"
 	if r.Capacity = uint32(c.Uint("capacity", 0)); r.Capacity > 0 {
 		r.Claims[0].Mode, r.Permits = statemachine.Semaphore, 1
@@ -185,7 +195,7 @@ func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 		cfg.OpenAtStart = c.Arg(0) == "open-at-start"
 		s.session, s.machine = New(cfg), statemachine.New(statemachine.Bootstrap{Group: 1})
 	case "acquire", "try", "try-tentative":
-		s.session.Acquire(name(), parseRequest(c), s.now)
+		s.session.Acquire(name(), parseRequest(c, s.now), s.now)
 	case "confirm":
 		s.session.ConfirmUse(name())
 	case "cancel":
@@ -213,6 +223,8 @@ func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 		s.session.Close(s.now)
 	case "resend":
 		s.session.Resend(s.now)
+	case "credit":
+		s.session.Credit(protocol.Credit{Bytes: int(c.UintArg(0)), Busy: c.Flag("busy"), Latency: 100 * time.Millisecond}, s.now)
 	case "fail":
 		number := statemachine.BatchNumber(c.UintArg(0))
 		attempt := 0
@@ -287,6 +299,11 @@ func (s *scenario) groupCommand(c *scenariotest.Command) bool {
 			}
 			s.commit(decode(s.t, self, data))
 		}
+	case "truncate":
+		b := decode(s.t, self, s.sent[statemachine.BatchNumber(c.UintArg(0))])
+		keep := int(c.UintArg(1))
+		b.Commands = append(b.Commands[:keep], statemachine.Drop{Commands: uint16(len(b.Commands) - keep)})
+		s.commit(b)
 	case "other":
 		s.other(c)
 	case "expire":
@@ -418,6 +435,9 @@ func (s *scenario) state() {
 		inflight = append(inflight, f.Number)
 	}
 	s.out.line("session: requests=%d inflight=%v pending=%d", s.session.Len(), inflight, s.session.batcher.Pending())
+	if source := s.session.BacklogSource(s.now); source != 0 {
+		s.out.line("session: backlog from group %d", source)
+	}
 	var dump strings.Builder
 	require.NoError(s.t, s.machine.Dump(&dump))
 	for line := range strings.SplitSeq(dump.String(), "\n") {
@@ -487,6 +507,8 @@ func (tr *transcript) effectText(e Effect) string {
 			return "finished " + tr.names[e.Ref] + ", delayed"
 		}
 		return "finished " + tr.names[e.Ref]
+	case RequestCredit:
+		return "request credit"
 	case Failing:
 		return "failing"
 	case Recovered:

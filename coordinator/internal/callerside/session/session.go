@@ -9,6 +9,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/batcher"
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/keepalive"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -35,7 +36,7 @@ type Session struct {
 	batcher     *batcher.Batcher
 	open        *batcher.Inflight // the OpenSession in flight or scheduled, as batch 0 without data
 	keepalive   *keepalive.Tracker
-	congestion  congestion
+	flow        flow
 	byRef       map[Ref]*request
 	bySeq       map[statemachine.Seq]*request
 	nextWaiters map[statemachine.Seq]*nextWaiter // handoff candidates, by predecessor
@@ -64,7 +65,7 @@ func New(cfg Config) *Session {
 		cfg:         cfg,
 		batcher:     batcher.New(cfg.Owner),
 		keepalive:   keepalive.New(),
-		congestion:  newCongestion(cfg.Attempt),
+		flow:        flow{probeAt: never},
 		byRef:       map[Ref]*request{},
 		bySeq:       map[statemachine.Seq]*request{},
 		nextWaiters: map[statemachine.Seq]*nextWaiter{},
@@ -302,7 +303,7 @@ func (s *Session) Inflight(number statemachine.BatchNumber) (f *batcher.Inflight
 func (s *Session) Resend(now clock.Instant) {
 	s.expire(now)
 	s.batcher.ForgetRoundTrip()
-	s.congestion.reducedAt = now // these batches are late because of the failover
+	s.flow.probeAt = never // a request for credit may be lost too
 	for _, f := range s.inflight() {
 		s.attempt(f, now, false)
 	}
@@ -346,26 +347,24 @@ func (s *Session) flush(now clock.Instant, urgentOnly bool) {
 			s.retry(f, now)
 		}
 	}
+	s.updateFlow(now)
+	shed := func(seq statemachine.Seq) bool { return s.shed(seq, now) }
 	for s.HasBatch(now) && (!urgentOnly || s.renewalDue(now)) {
 		room := 0
 		if !s.stalled(now) {
-			room = s.congestion.room(s.batcher, now)
-		}
-		if room > 0 {
-			s.shed(room, now)
+			room = s.flow.room()
 		}
 		delay := s.renewalDelay(now)
-		f, err := s.batcher.Build(now, s.cfg.Wall(), s.cfg.Nonce(), room)
+		f, err := s.batcher.Build(now, s.cfg.Wall(), s.cfg.Nonce(), room, shed)
 		if err != nil {
 			s.stop(Fatal{fmt.Errorf("encode batch: %w", err)})
 			return
 		}
-		if f.Acquires > 0 {
-			s.congestion.sentAt = now
-		}
 		f.Delay = delay
 		s.keepalive.Sent(now)
 		s.attempt(f, now, false)
+		s.flow.credit = max(0, s.flow.credit-f.AcquireBytes)
+		s.updateFlow(now)
 	}
 }
 
@@ -392,7 +391,7 @@ func (s *Session) retry(f *batcher.Inflight, now clock.Instant) {
 		s.attempt(f, now, f.Attempt > 0) // an OpenSession that onDeleted scheduled has had no attempt
 		return
 	}
-	f.RetryAt = math.MaxInt64
+	f.RetryAt = never
 	inflight := s.batcher.Inflight()
 	switch newest := inflight[len(inflight)-1]; {
 	case newest.Large():
@@ -420,8 +419,9 @@ func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
 	if hasRoom && roomAt > now && s.needsBatch(now) && (!ok || roomAt < next) {
 		next, ok = roomAt, true
 	}
-	if end := s.congestion.pauseEnd(); end > now && s.batcher.Pending() > 0 && (!ok || end < next) {
-		next, ok = end, true
+	waitsForCredit := s.batcher.PendingAcquires() > 0 && s.flow.room() == 0
+	if waitsForCredit && (!ok || s.flow.probeAt < next) {
+		next, ok = s.flow.probeAt, true
 	}
 	for _, f := range s.inflight() {
 		if !ok || f.RetryAt < next {
@@ -458,10 +458,10 @@ func (s *Session) needsBatch(now clock.Instant) bool {
 	if s.stalled(now) {
 		return s.batcher.HasRelease()
 	}
-	if s.renewalDue(now) || s.batcher.HasRelease() {
+	if s.renewalDue(now) || s.batcher.Pending() > s.batcher.PendingAcquires() {
 		return true
 	}
-	return s.batcher.Pending() > 0 && s.congestion.room(s.batcher, now) > 0 ||
+	return s.batcher.Pending() > 0 && s.flow.room() > 0 ||
 		len(s.roundTrips) > 0 && s.roundTrips[len(s.roundTrips)-1].number == s.batcher.Next()
 }
 
@@ -529,7 +529,8 @@ func (s *Session) jitter(f *batcher.Inflight, d time.Duration) time.Duration {
 
 // submit assigns r a new seq and queues its Acquire.
 func (s *Session) submit(r *request) {
-	if r.seq != 0 {
+	first := r.seq == 0
+	if !first {
 		delete(s.bySeq, r.seq)
 		delete(s.nextWaiters, r.seq)
 	}
@@ -537,7 +538,15 @@ func (s *Session) submit(r *request) {
 	r.seq = s.lastSeq
 	r.phase = requested
 	s.bySeq[r.seq] = r
-	s.batcher.Add(r.args.command(r.seq))
+	command := r.args.command(r.seq)
+	if r.args.FirstGroup == 0 {
+		s.batcher.Add(command)
+		return
+	}
+	s.batcher.AddUrgent(command)
+	if first && s.flow.limited && !s.flow.dropped {
+		s.flow.credit += protocol.CommandBytes(command)
+	}
 }
 
 // lose reports a lease as lost and releases it, in case the group still has it.

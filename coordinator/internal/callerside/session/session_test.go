@@ -10,6 +10,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/batcher"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -53,7 +54,9 @@ func (fx *fixture) settle(now clock.Instant) {
 		effects := fx.flush(now)
 		fx.effects = append(fx.effects, effects...)
 		sends := only[Send](effects)
-		if len(sends) == 0 {
+		if len(only[RequestCredit](effects)) > 0 {
+			fx.session.Credit(protocol.Credit{Bytes: batcher.MaxBytes}, now)
+		} else if len(sends) == 0 {
 			return
 		}
 		for _, send := range sends {

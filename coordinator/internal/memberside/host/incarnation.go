@@ -49,6 +49,7 @@ type incarnation struct {
 	// Set by startRaft, once the node has the catalog of a running cluster.
 	raft  *raftHandle
 	relay atomic.Pointer[relay.Server]
+	own   protocol.LocalReplicas // set before relay
 
 	needsRestart chan struct{}         // asks Host.run for a new incarnation; notified by discard and postpone
 	postponed    atomic.Pointer[error] // set by postpone
@@ -162,6 +163,7 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 	server := relay.NewServer(in, in.publisher.describe(c), in.cfg.ClientLimits, in.log)
 	server.AlwaysCrowded = in.cfg.Env.Crowded
 	server.MaxTTL = in.cfg.Bootstrap.MaxTTL
+	in.own = server.Local(in.cfg.Node)
 	in.relay.Store(server)
 	in.publisher.publish()
 	in.host.published.Store(true)
@@ -283,7 +285,7 @@ func (in *incarnation) local() protocol.Local {
 		return protocol.Local{}
 	}
 	limits := in.cfg.ClientLimits.PerGroup(cluster.Groups)
-	return protocol.Local{Replicas: in, Done: in.loops.ctx.Done(), Cluster: *cluster, MaxBytes: limits.Bytes}
+	return protocol.Local{Replicas: in.own, Done: in.loops.ctx.Done(), Cluster: *cluster, MaxBytes: limits.Bytes}
 }
 
 // health implements Host.Health.

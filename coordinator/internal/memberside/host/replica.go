@@ -31,6 +31,9 @@ func (r *replicas) Propose(group statemachine.GroupID, batch []byte, timeout tim
 	r.raiser.propose(group, batch, timeout, done)
 }
 
+// LogBytes implements protocol.Replicas.
+func (r *replicas) LogBytes() uint64 { return r.raft.node().LogBytes() }
+
 // Accepting implements protocol.Host. It fails while disk space is low.
 func (r *replicas) Accepting() error {
 	_, err := r.raft.node().DiskSpace()

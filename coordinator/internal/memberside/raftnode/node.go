@@ -31,6 +31,7 @@ type Node struct {
 	failover  *failoverLoop
 	disk      *diskMonitor
 	steps     *stepWorkerMonitor
+	writes    *writeMonitor
 
 	workers      sync.WaitGroup // goroutines that end with engine.ctx
 	removeLogger func()
@@ -104,6 +105,7 @@ func (n *Node) open() error {
 	n.senders = raft.senders
 	n.engine = engine
 	n.steps = logs.steps
+	n.writes = logs.writes
 	n.manager = &replicaManager{cfg: cfg, groups: n.groups, engine: engine, events: events, logStore: logs.store, workers: &n.workers}
 	n.transfers = &transferrer{engine: engine, health: n.health, senders: n.senders, timing: cfg.timing()}
 	n.failover = &failoverLoop{

@@ -30,6 +30,14 @@ func (n *Node) Propose(group statemachine.GroupID, data []byte, timeout time.Dur
 	n.engine.propose(group, data, timeout, done)
 }
 
+// LogBytes returns the size of all entries that the node has written. It does not block.
+func (n *Node) LogBytes() uint64 {
+	if n == nil {
+		return 0
+	}
+	return n.writes.bytes.Load()
+}
+
 // Read performs a linearizable read: it calls fn with a state machine that
 // reflects every entry committed before the call. It needs a round trip to a
 // quorum, which concurrent calls share, but no log entry. It retries until ctx ends.

@@ -83,6 +83,7 @@ func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 	if err := t.write(func() error { return t.ILogDB.SaveRaftState(updates, worker) }); err != nil {
 		return err
 	}
+	t.writes.bytes.Add(uint64(entryBytes))
 	t.groups.observeSaved(updates)
 	return nil
 }
@@ -165,6 +166,7 @@ const slowWriteTicks = electionTicks / 3
 // concurrent use.
 type writeMonitor struct {
 	slowWrite time.Duration
+	bytes     atomic.Uint64 // of all entries that have been written
 	begun     atomic.Bool   // a write of entries has begun
 	delayed   chan struct{} // a slow write has ended
 	writers   sync.Map      // Dragonboat's worker ID to *wait.Watchdog

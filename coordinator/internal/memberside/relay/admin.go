@@ -71,7 +71,7 @@ func (c *serverConn) changeDetached(ctx context.Context, r protocol.DetachedChan
 		return protocol.AdminResult{Refused: &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: detail}}, nil
 	}
 	r.Owner = c.owner
-	return c.s.replicas.Admin(ctx, protocol.AdminRequest{Detached: &r})
+	return c.proposer(protocol.GroupOf(r.Key, c.s.cluster.Groups)).commitDetached(ctx, r)
 }
 
 // raise is like revoke for a raise of a token counter.

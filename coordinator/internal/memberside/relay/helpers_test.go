@@ -51,6 +51,9 @@ func run(t *testing.T, test func(*fixture)) {
 		s.mu.Lock()
 		entries := len(s.conns) + len(s.attached) + len(s.byMember) + len(s.rates)
 		s.mu.Unlock()
+		s.scheduler.mu.Lock()
+		entries += len(s.scheduler.queues)
+		s.scheduler.mu.Unlock()
 		f.equal("map entries", entries, 0)
 		f.equal("subscriptions", f.host.Subscribers(), 0)
 		f.wantIdle()
@@ -224,13 +227,24 @@ func (c *client) next(commands ...sm.Command) sm.Batch {
 }
 
 // commit proposes a batch and returns its events. The fake clock does not advance,
-// so it fails if anything delays the client.
+// so it fails if anything delays the client. It proposes dropped commands again.
 func (c *client) commit(commands ...sm.Command) []sm.Event {
+	c.f.Helper()
+	events, dropped := c.commitOnce(commands...)
+	if dropped > 0 {
+		c.f.equal("all commands dropped", dropped == len(commands), false)
+		events = append(events, c.commit(commands[len(commands)-dropped:]...)...)
+	}
+	return events
+}
+
+func (c *client) commitOnce(commands ...sm.Command) (events []sm.Event, dropped int) {
 	c.f.Helper()
 	c.Propose(1, encodeBatch(c.next(commands...)), 0, nil)
 	calls := c.take()
 	c.f.equal("calls", len(calls), 1)
-	return calls[0].([]sm.Event)
+	events = calls[0].([]sm.Event)
+	return events, events[0].(sm.Applied).Dropped
 }
 
 func (c *client) query(key string) protocol.Result {

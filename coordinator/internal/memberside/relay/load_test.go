@@ -11,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/fair"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -123,6 +125,55 @@ func TestServer_RateDeniesAcquires(t *testing.T) {
 	})
 }
 
+func TestServer_RateIgnoresDroppedAcquires(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.setRate(1000)
+		f.equal("grants", f.connectAs(noisy).countGrants(1000), 1000)
+	})
+}
+
+// Canceling a change frees no room while its entry is in progress.
+func TestServer_DetachedChangesCountAgainstWindow(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connectAs(noisy)
+		f.host.SetLag(time.Second)
+		change := protocol.DetachedChange{Op: protocol.DetachedRelease, Key: longKey[1:]}
+		for range wire.MaxAdmins {
+			ctx, cancel := context.WithTimeout(f.Context(), time.Millisecond)
+			_, _ = c.Admin(ctx, protocol.AdminRequest{Detached: &change})
+			cancel()
+		}
+		time.Sleep(time.Minute)
+		f.equal("changes", f.host.Reads.Load(), int64(minWindow/(wire.ItemBytes+len(change.Key))+1))
+	})
+}
+
+// slowLists takes a millisecond for each page.
+type slowLists struct{ protocol.Replicas }
+
+func (r slowLists) Query(ctx context.Context, group sm.GroupID, q protocol.Query) (protocol.Result, error) {
+	if q.List != nil {
+		time.Sleep(time.Millisecond)
+	}
+	return r.Replicas.Query(ctx, group, q)
+}
+
+func TestServer_LimitsTimeForLargeReads(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.server.replicas = slowLists{f.host}
+		c := f.connectAs(noisy)
+		c.countGrants(protocol.MaxPageItems)
+		answered := c.startQueries(f.Context(), wire.MaxQueries, firstPage)
+		const elapsed = 200 * time.Millisecond
+		time.Sleep(elapsed)
+		allowed := readTimeBurst + time.Duration(float64(readTimeRate())*elapsed.Seconds())
+		require.InDelta(f, allowed.Milliseconds(), answered.Load(), 2)
+		other := f.connectAs(quiet).startQueries(f.Context(), 10, firstPage)
+		time.Sleep(21 * time.Millisecond)
+		f.equal("pages of another tenant", other.Load(), int32(10))
+	})
+}
+
 // A peer that does not read has at most a frame and one result ahead of its next confirmation.
 func TestServer_EvaluatesOnlyWhatItCanSend(t *testing.T) {
 	run(t, func(f *fixture) {
@@ -149,10 +200,6 @@ func TestServer_TenantsTakeTurns(t *testing.T) {
 	}{
 		"decoding":  {func(s *Server) *fair.Semaphore { return s.decoding }, large},
 		"attaching": {func(s *Server) *fair.Semaphore { return s.attaching[0] }, func(c *client) { c.Attach(1) }},
-		"window": {
-			func(s *Server) *fair.Semaphore { return s.windows[0][0].slots },
-			func(c *client) { c.Propose(1, encodeBatch(c.next()), 0, nil) },
-		},
 		"evaluating": {
 			func(s *Server) *fair.Semaphore { return s.evaluating },
 			func(c *client) {
@@ -270,45 +317,6 @@ func TestServer_RefusesClientThatIsDeniedBeforeAdd(t *testing.T) {
 		err := s.add(c)
 		f.equal("refused as denied", errors.Is(err, errDenied), true)
 		c.close(err)
-	})
-}
-
-func TestServer_DropsCopiesOfWaitingProposals(t *testing.T) {
-	run(t, func(f *fixture) {
-		c := f.connectAs(noisy)
-		slots := f.server.windows[0][0].slots
-		fill(slots)
-		f.host.Proposals.Store(0)
-		first, second := encodeBatch(c.next()), encodeBatch(c.next())
-		for _, batch := range [][]byte{first, second, first, second} {
-			c.Propose(1, batch, 0, nil)
-		}
-		f.equal("batches", len(c.take()), 0)
-		slots.Release()
-		f.equal("batches applied in order", len(c.take()), 2)
-		f.equal("proposals without the copies", f.host.Proposals.Load(), int64(2))
-	})
-}
-
-func TestServer_DropsCopiesOnlyWhileEarlierProposalsCommit(t *testing.T) {
-	run(t, func(f *fixture) {
-		c := f.connectAs(noisy)
-		proposed := func(batch []byte) bool {
-			before := f.host.Proposals.Load()
-			c.Propose(1, batch, 0, nil)
-			synctest.Wait()
-			return f.host.Proposals.Load() > before
-		}
-		batch := encodeBatch(c.next())
-		f.host.SetLag(time.Hour)
-		f.equal("original", proposed(batch), true)
-		f.equal("copy", proposed(batch), false)
-		time.Sleep(time.Second)
-		f.equal("copy after no progress", proposed(batch), true)
-		f.host.SetLag(0)
-		f.connectAs(noisy)
-		f.equal("copy after a later proposal has committed", proposed(batch), true)
-		time.Sleep(time.Minute)
 	})
 }
 

@@ -1,53 +1,75 @@
 package relay
 
 import (
-	"bytes"
+	"context"
+	"errors"
+	"hash/maphash"
 	"math/bits"
+	"math/rand/v2"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/fair"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// proposer submits the log entries of one connection to one group.
-//
-// A group ignores a batch that arrives after a later one of the same session. So once an entry has
-// to wait, all later ones wait behind it, even if their own windows have free slots.
+// proposer submits the batches of one connection to one group.
 type proposer struct {
-	c          *serverConn
-	group      statemachine.GroupID
-	inProgress atomic.Int32 // entries that wait, or that have been proposed and have no outcome yet
-	holding    atomic.Bool  // see holdBack
-
-	mu       sync.Mutex
-	waiting  [][]byte          // a goroutine runs drain while there are any
-	proposed map[string]uint64 // the numbers of the small entries that have no outcome yet; see progress
+	*sender
+	c       *serverConn
+	group   statemachine.GroupID
+	holding atomic.Bool // see holdBack
 }
 
-// proposer returns the connection's proposer for a group. Only the reader may call it.
+// proposer returns the connection's proposer for a group.
 func (c *serverConn) proposer(group statemachine.GroupID) *proposer {
+	c.proposersMu.Lock()
+	defer c.proposersMu.Unlock()
 	p := c.proposers[group]
 	if p == nil {
-		p = &proposer{c: c, group: group, proposed: map[string]uint64{}}
+		p = &proposer{sender: c.s.scheduler.newSender(c.tenant, group), c: c, group: group}
 		c.proposers[group] = p
 	}
 	return p
 }
 
+// propose checks a batch and submits it. Empty data asks to open a session. The result is false if the
+// batch was ignored; see sender.submit. The process then resends it after a timeout.
+func (p *proposer) propose(data []byte, delay time.Duration) (bool, error) {
+	c := p.c
+	if len(data) == 0 {
+		return p.submitBatch(c.s.openBatch(c.owner, c.process), statemachine.Batch{}), nil
+	}
+	// A decoded batch can take 24 times its size, so only a few large ones are handled at a time.
+	if len(data) > smallBytes {
+		if err := c.s.decoding.Acquire(c.ctx, c.tenant); err != nil {
+			return false, err
+		}
+		defer c.s.decoding.Release()
+	}
+	batch, err := statemachine.DecodeBatch(data)
+	if err != nil {
+		return false, err
+	}
+	if err := c.s.checkBatch(c.owner, p.group, data, batch); err != nil {
+		return false, err
+	}
+	return p.holdBack(data, batch, delay) || p.submitBatch(data, batch), nil
+}
+
 // holdBack arranges for a renewal to be submitted within delay, and reports whether it did. It does
-// not block, and holds at most one small entry.
+// not block, and holds at most one empty batch.
 //
 // A thousand holders together send a renewal every 4 ms. Proposed on arrival, each would have its own
 // Raft messages, and its own sync on every replica. So a renewal waits until this member's clock reaches
 // a multiple of a period. That is the largest power of two within delay, so that clients with different
 // TTLs meet at the same instants too.
-func (p *proposer) holdBack(entry []byte, delay time.Duration) bool {
-	if delay <= 0 || len(entry) > minClassBytes || p.holding.Swap(true) {
+func (p *proposer) holdBack(data []byte, batch statemachine.Batch, delay time.Duration) bool {
+	if delay <= 0 || len(batch.Commands) > 0 || p.holding.Swap(true) {
 		return false
 	}
 	delay = min(delay, p.c.s.cluster.ElectionTimeout)
@@ -56,134 +78,150 @@ func (p *proposer) holdBack(entry []byte, delay time.Duration) bool {
 		defer p.holding.Store(false)
 		now := time.Now()
 		if wait.Sleep(p.c.ctx, period-now.Sub(now.Truncate(period))) {
-			p.submit(entry)
+			p.submitBatch(data, batch)
 		}
 	})
 	return true
 }
 
-// submit proposes entry as soon as its window allows. It does not block.
-//
-// It drops the entry and returns false if too many are in progress. The process then resends it
-// after a timeout. It also drops the copy of an entry that is still waiting, here or in Raft.
-// A process resends whatever takes long, and the copies would make its later entries take longer still.
-func (p *proposer) submit(entry []byte) bool {
-	p.mu.Lock()
-	behindOthers := len(p.waiting) > 0
-	isCopy := slices.ContainsFunc(p.waiting, func(w []byte) bool { return bytes.Equal(w, entry) })
-	if number, ok := p.proposed[string(entry)]; ok && p.progress().queued(number, p.c.s.cluster.ElectionTimeout) {
-		isCopy = true
-	}
-	p.mu.Unlock()
-	if isCopy || p.inProgress.Load() >= wire.MaxProposals {
-		return false
-	}
-	p.inProgress.Add(1)
-	p.c.buffered.Add(goroutineBytes + len(entry))
-
-	if !behindOthers && p.window(entry).tryAcquire() {
-		p.propose(entry)
-		return true
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.waiting = append(p.waiting, entry)
-	if len(p.waiting) == 1 {
-		p.c.wg.Go(p.drain)
-	}
-	return true
-}
-
-// drain proposes the waiting entries in order, until there are none.
-func (p *proposer) drain() {
-	for more := true; more; {
-		p.mu.Lock()
-		entry := p.waiting[0]
-		p.mu.Unlock()
-
-		if err := p.waitForSlot(entry); err != nil {
-			p.finish(entry)
-		} else {
-			p.propose(entry)
-		}
-
-		p.mu.Lock()
-		p.waiting = slices.Delete(p.waiting, 0, 1)
-		more = len(p.waiting) > 0
-		p.mu.Unlock()
-	}
-}
-
-// waitForSlot takes a slot of the entry's window.
-func (p *proposer) waitForSlot(entry []byte) error {
+// submitBatch submits the part of a batch that has room and that the peer may send. data is its encoding.
+func (p *proposer) submitBatch(data []byte, batch statemachine.Batch) bool {
 	c := p.c
-	if err := c.ctx.Err(); err != nil {
-		return err
-	}
-	return p.window(entry).acquire(c.ctx, c.tenant, func() error {
-		_, err := c.s.replicas.Query(c.ctx, p.group, protocol.Query{Linearizable: true})
-		return err
+	return p.submit(maphash.Bytes(c.s.seed, data), func(r room) entry {
+		var e entry
+		if hasAcquires(batch) {
+			e.offered = len(data)
+		}
+		// Truncate first. A dropped acquire is sent again, and would count against the rate twice.
+		truncated := truncate(&batch, r)
+		e.acquires = hasAcquires(batch)
+		if restricted := c.restrict(batch.Commands); truncated || restricted {
+			data = reencode(batch)
+		}
+		e.bytes = len(data)
+		c.buffered.Add(wire.ItemBytes + len(data))
+		e.propose = func(done func(error)) {
+			c.buffered.Add(goroutineBytes)
+			c.s.propose(p.group, data, done, func(error) { c.buffered.Add(-wire.ItemBytes - len(data) - goroutineBytes) })
+		}
+		return e
 	})
 }
 
-func (p *proposer) window(entry []byte) *window { return p.c.s.windows[p.group-1].forSize(len(entry)) }
-
-func (p *proposer) progress() *progress { return &p.c.s.progress[p.group-1] }
-
-// propose proposes an entry that has a slot of its window.
-func (p *proposer) propose(entry []byte) {
-	timeout := p.c.s.cluster.ElectionTimeout
-	number := p.progress().proposed.Add(1)
-	// submit recognizes a copy only until the original has an outcome, so the timeout must outlast
-	// the queue. But a lost entry keeps its slot until then, and the windows of large entries have
-	// few slots. So only small entries are tracked. A process resends no others after a timeout.
-	if len(entry) <= classBytes(1) {
-		timeout *= smallTimeoutFactor
-		p.mu.Lock()
-		p.proposed[string(entry)] = number
-		p.mu.Unlock()
-	}
-	p.c.s.replicas.Propose(p.group, entry, timeout, func(err error) {
+// commitDetached commits a change of a detached lock in its turn. Once that has begun, ctx no longer
+// ends it. A peer could otherwise free its window by canceling requests whose entries are still queued.
+func (p *proposer) commitDetached(ctx context.Context, change protocol.DetachedChange) (protocol.AdminResult, error) {
+	s := p.c.s
+	var result protocol.AdminResult
+	finished := make(chan error, 1)
+	commit := func(done func(error)) {
+		bounded, cancel := context.WithTimeout(s.ctx, protocol.ResponseTimeout(s.cluster.ElectionTimeout))
+		defer cancel()
+		err := ctx.Err()
 		if err == nil {
-			p.progress().last.Store(&appliedProposal{number, time.Now()})
+			result, err = s.replicas.Admin(bounded, protocol.AdminRequest{Detached: &change})
 		}
-		p.mu.Lock()
-		if p.proposed[string(entry)] == number { // and not that of a later copy
-			delete(p.proposed, string(entry))
+		done(err)
+		finished <- err
+	}
+	e := entry{bytes: wire.ItemBytes + len(change.Key), propose: func(done func(error)) { go commit(done) }}
+	if !p.submit(rand.Uint64(), func(room) entry { return e }) {
+		return protocol.AdminResult{}, errors.New("too many concurrent proposals")
+	}
+	select {
+	case err := <-finished:
+		return result, err
+	case <-ctx.Done():
+		return protocol.AdminResult{}, ctx.Err()
+	}
+}
+
+// truncate drops the first command that has no room, and all after it. A session puts its releases first.
+// A command may exceed the room that is left, or a large one would never fit.
+func truncate(b *statemachine.Batch, r room) (truncated bool) {
+	for i, c := range b.Commands {
+		left := &r.others
+		if isAcquire(c) {
+			left = &r.acquires
 		}
-		p.mu.Unlock()
-		p.window(entry).release(err)
-		p.finish(entry)
+		if *left <= 0 {
+			b.Commands = append(b.Commands[:i], statemachine.Drop{Commands: uint16(len(b.Commands) - i)})
+			return true
+		}
+		*left -= protocol.CommandBytes(c)
+	}
+	return false
+}
+
+func isAcquire(c statemachine.Command) bool {
+	_, ok := c.(statemachine.Acquire)
+	return ok
+}
+
+func hasAcquires(b statemachine.Batch) bool { return slices.ContainsFunc(b.Commands, isAcquire) }
+
+// reencode encodes a batch in which Deny or Drop has replaced some commands.
+func reencode(b statemachine.Batch) []byte {
+	data, _ := statemachine.AppendBatch(nil, b) // it had a valid encoding, and has gained no commands
+	return data
+}
+
+// propose proposes an entry. It passes the outcome to report at once, and to free when the entry no longer
+// occupies the group's queue.
+//
+// Those differ after a timeout. Suppose that the replica applies entries more slowly than Raft commits
+// them. If an entry that timed out made room for another, the backlog would grow without a bound. So it
+// counts until a linearizable read shows that the replica has caught up.
+func (s *Server) propose(group statemachine.GroupID, data []byte, free, report func(error)) {
+	start := time.Now()
+	s.replicas.Propose(group, data, protocol.ResponseTimeout(s.cluster.ElectionTimeout), func(err error) {
+		report(err)
+		if err == nil || time.Since(start) < s.cluster.ElectionTimeout {
+			free(err)
+			return
+		}
+		go func() {
+			_, _ = s.replicas.Query(s.ctx, group, protocol.Query{Linearizable: true}) // fails only if the replica is gone
+			free(err)
+		}()
 	})
 }
 
-// finish reverses the accounting of submit.
-func (p *proposer) finish(entry []byte) {
-	p.inProgress.Add(-1)
-	p.c.buffered.Add(-goroutineBytes - len(entry))
+// localReplicas implements protocol.LocalReplicas.
+type localReplicas struct {
+	protocol.Replicas
+	s       *Server
+	senders []*sender // indexed by group - 1
 }
 
-// smallTimeoutFactor is how long a small entry can be known to be queued, in election timeouts.
-const smallTimeoutFactor = 10
-
-// progress tells a group's slow proposals from lost ones, which a process cannot. Otherwise:
-//
-//  1. A burst makes commits take longer than an attempt.
-//  2. Each of 2,000 sessions resends its batches once a second.
-//  3. The copies alone are more than the group can commit, so it never catches up.
-type progress struct {
-	proposed atomic.Uint64 // numbers the proposals of this Server
-	last     atomic.Pointer[appliedProposal]
+// Local returns the replicas for the member's own process, which is a tenant like any other. It must be
+// called at most once.
+func (s *Server) Local(node statemachine.NodeID) protocol.LocalReplicas {
+	l := &localReplicas{Replicas: s.replicas, s: s}
+	for i := range s.cluster.Groups {
+		l.senders = append(l.senders, s.scheduler.newSender(fair.Tenant{Member: node}, statemachine.GroupID(i+1)))
+	}
+	return l
 }
 
-type appliedProposal struct {
-	number uint64
-	at     time.Time
+// Propose implements protocol.LocalReplicas. It decodes a batch only if that may have to be truncated,
+// and otherwise assumes that it has acquires.
+func (l *localReplicas) Propose(group statemachine.GroupID, data []byte, _ time.Duration, report func(error)) {
+	l.senders[group-1].submit(maphash.Bytes(l.s.seed, data), func(r room) entry {
+		e := entry{acquires: true, offered: len(data)}
+		if len(data) > r.acquires {
+			batch, _ := statemachine.DecodeBatch(data) // this process has encoded it
+			truncate(&batch, r)
+			e.acquires = hasAcquires(batch)
+			data = reencode(batch)
+		}
+		e.bytes = len(data)
+		e.propose = func(done func(error)) { l.s.propose(group, data, done, report) }
+		return e
+	})
 }
 
-// queued reports whether a proposal without an outcome only waits for earlier ones. Raft applies a
-// member's proposals in order, so that is likely if the last to be applied was earlier, and recent.
-func (p *progress) queued(number uint64, electionTimeout time.Duration) bool {
-	last := p.last.Load()
-	return last != nil && last.number < number && time.Since(last.at) < electionTimeout
+// RequestCredit implements protocol.LocalReplicas.
+func (l *localReplicas) RequestCredit(group statemachine.GroupID, onCredit func(protocol.Credit)) {
+	l.senders[group-1].requestCredit(onCredit)
 }

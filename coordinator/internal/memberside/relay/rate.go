@@ -2,6 +2,7 @@ package relay
 
 import (
 	"context"
+	"runtime"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -20,12 +21,17 @@ const (
 	// The limit on a tenant's small requests beyond the allowances of its connections.
 	excessPerSecond = 5000
 	excessBurst     = 500
+
+	// The limit on the time for a tenant's large reads, for each slot of Server.evaluating; see chargeRead.
+	readTimePerSecond = 40 * time.Millisecond
+	readTimeBurst     = readTimePerSecond
 )
 
 // rates holds the rate limiters that the connections of one tenant share. Each is full after a second.
 type rates struct {
-	users  int           // guarded by Server.mu
-	excess *rate.Limiter // see limitExcess
+	users    int           // guarded by Server.mu
+	excess   *rate.Limiter // see limitExcess
+	readTime *rate.Limiter // in nanoseconds; see chargeRead
 
 	// Each of these allows policy.Policy.MaxRate. They are separate because reads wait and acquires do
 	// not. With one limiter, waiting reads would reserve all of it, and every acquire would be denied.
@@ -42,6 +48,7 @@ func (s *Server) holdRates(tenant fair.Tenant) (_ *rates, release func()) {
 	if r == nil {
 		r = &rates{
 			excess:   rate.NewLimiter(excessPerSecond, excessBurst),
+			readTime: rate.NewLimiter(readTimeRate(), int(readTimeBurst)),
 			acquires: rate.NewLimiter(policy.HighestRate, policy.HighestRate),
 			reads:    rate.NewLimiter(policy.HighestRate, policy.HighestRate),
 			nextRead: fair.NewSemaphore(1),
@@ -107,6 +114,19 @@ func (c *serverConn) limitRead(ctx context.Context) error {
 	}
 	defer c.rates.nextRead.Release()
 	return c.rates.reads.Wait(ctx)
+}
+
+func readTimeRate() rate.Limit {
+	return rate.Limit(readTimePerSecond) * rate.Limit(evaluationSlots(runtime.GOMAXPROCS(0)))
+}
+
+// chargeRead records the time that a large result took to build, and waits until the tenant is within its
+// limit again. The connection evaluates no other read meanwhile.
+//
+// A flood of acquires waits for commits, but a flood of List calls waits for nothing. It would keep a
+// processor busy with pages and another with their garbage, and each step of each commit would wait for one.
+func (c *serverConn) chargeRead(elapsed time.Duration) {
+	_ = c.rates.readTime.WaitN(c.ctx, int(min(elapsed, readTimeBurst))) // fails only if the connection is closed
 }
 
 // newAllowance returns the limit on the pings, checks and other small requests of a connection that are

@@ -1,16 +1,16 @@
 // Package relay serves a member's replicas to other processes, in the protocol of package wire.
 //
-// The [Server] checks each batch, and then forwards, delays or drops it. It never renews,
-// renumbers or retries one, so to the lock protocol it is just a network. Closing a connection
+// The [Server] checks each batch, and then forwards, delays, truncates or drops it; see queue.go. It never
+// renews, renumbers or retries one, and a process learns the outcome only from the log. Closing a connection
 // ends no lease.
 //
-// Everything that connections share is divided among their tenants, with packages fair
-// and budget. A read or proposal that waits for its turn never holds up the connection's reader or
+// Everything that connections share is divided among their tenants, with package fair.
+// A read or proposal that waits for its turn never holds up the connection's reader or
 // writer, because the process's renewals and their confirmations pass through those.
 //
 // Taking turns bounds the work that is ahead of a request at one slot. It does not help in the
-// schedulers of Go and the kernel, where every request waits while the processors are busy. A member
-// cannot tell a flood from a busy service, so only the rate in a policy limits that; see rate.go.
+// schedulers of Go and the kernel, where every request waits while the processors are busy. The
+// limits in rate.go are for that.
 //
 // # Policies
 //
@@ -32,6 +32,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"log/slog"
 	"maps"
 	"math"
@@ -103,7 +104,8 @@ type Server struct {
 	limits   Limits
 	logger   *slog.Logger
 	logLimit *rate.Limiter
-	secret   wire.Secret // see policy.Policy.Redact
+	seed     maphash.Seed // identifies the copies of a batch
+	secret   wire.Secret  // see policy.Policy.Redact
 
 	ctx        context.Context // canceled by Stop, under mu
 	cancel     context.CancelFunc
@@ -113,13 +115,12 @@ type Server struct {
 	buffered    *fair.Budget
 	connections *fair.Quota     // except those in byMember
 	watches     *fair.Quota     // except those of members
-	decoding    *fair.Semaphore // see serverConn.checkBatch
+	decoding    *fair.Semaphore // see proposer.propose
 	// evaluating limits the number of read results that are being built. Their size
 	// is not known, and so not counted in buffered, until they are encoded.
 	evaluating *fair.Semaphore
 	attaching  []*fair.Semaphore // locks, indexed by group - 1; see serverConn.attach
-	windows    []windows         // indexed by group - 1
-	progress   []progress        // indexed by group - 1
+	scheduler  *scheduler
 
 	mu       sync.Mutex
 	access   policy.Rules
@@ -144,6 +145,7 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		limits:      limits,
 		logger:      logger,
 		logLimit:    rate.NewLimiter(logsPerSecond, logBurst),
+		seed:        maphash.MakeSeed(),
 		secret:      wire.NewSecret(),
 		describers:  map[bool]*describer{false: {}, true: {}},
 		receiving:   fair.NewBudget(maxReceivingBytes, fair.EvictOldest),
@@ -152,7 +154,7 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		watches:     fair.NewQuota(limits.MaxWatches, "watches", "stop some, or raise ClientLimits.MaxWatches"),
 		decoding:    fair.NewSemaphore(maxDecoding),
 		evaluating:  fair.NewSemaphore(evaluationSlots(runtime.GOMAXPROCS(0))),
-		progress:    make([]progress, cluster.Groups),
+		scheduler:   newScheduler(cluster.ElectionTimeout, replicas.LogBytes),
 		rates:       map[fair.Tenant]*rates{},
 		conns:       map[*serverConn]struct{}{},
 		attached:    map[statemachine.Owner]*serverConn{},
@@ -162,7 +164,6 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.latest.Store(&cluster)
 	for range cluster.Groups {
-		s.windows = append(s.windows, newWindows())
 		s.attaching = append(s.attaching, fair.NewSemaphore(1))
 	}
 	return s
@@ -351,32 +352,30 @@ func (s *Server) setAttached(c *serverConn) bool {
 	return true
 }
 
-// checkBatch returns the log entry for a proposal, or an error if the peer may not propose it.
-// Empty data asks to open a session. The server builds that entry itself, so that the peer cannot
-// choose its own identity or limits. A request that only exceeds the rights of the peer is no error;
-// see policy.Policy.Restrict.
-func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, rights *policy.Policy, r *rates, group statemachine.GroupID, data []byte) ([]byte, error) {
-	if len(data) == 0 {
-		open := protocol.MemberSession(owner, p.Node)
-		open.Process.Instance = p.Instance
-		limits := s.limits.PerGroup(s.cluster.Groups)
-		open.MaxBytes = limits.Bytes
-		if p.IsClient() {
-			open.Process = p
-			open.MaxSessions = limits.Sessions
-		}
-		return protocol.OpenBatch(open), nil
+// openBatch returns the log entry that opens a peer's session. The server builds it, so that the peer
+// cannot choose its own identity or limits.
+func (s *Server) openBatch(owner statemachine.Owner, p statemachine.Process) []byte {
+	open := protocol.MemberSession(owner, p.Node)
+	open.Process.Instance = p.Instance
+	limits := s.limits.PerGroup(s.cluster.Groups)
+	open.MaxBytes = limits.Bytes
+	if p.IsClient() {
+		open.Process = p
+		open.MaxSessions = limits.Sessions
 	}
-	batch, err := statemachine.DecodeBatch(data)
+	return protocol.OpenBatch(open)
+}
+
+// checkBatch returns an error if a peer may not propose batch, which was decoded from data. A request
+// that only exceeds the rights of the peer is no error; see serverConn.restrict.
+func (s *Server) checkBatch(owner statemachine.Owner, group statemachine.GroupID, data []byte, batch statemachine.Batch) error {
 	switch {
-	case err != nil:
-		return nil, err
 	case batch.Session == 0: // marks a batch that only members build, for commands such as Expire
-		return nil, errors.New("control batch")
+		return errors.New("control batch")
 	case batch.RaiseCounter != 0: // would let a client use up half of the tokens
-		return nil, errors.New("raising the counter is not allowed")
+		return errors.New("raising the counter is not allowed")
 	case batch.Owner != owner: // the state machine checks that this owner has the session
-		return nil, errors.New("batch of another owner")
+		return errors.New("batch of another owner")
 	}
 	for _, c := range batch.Commands {
 		switch c := c.(type) {
@@ -386,39 +385,43 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, ri
 			// this member's, because the peer may have learned a shorter one from another member.
 			shortest := protocol.MinTTL(protocol.MinElectionTimeout)
 			if c.TTL < shortest || c.MaxHold != 0 && c.MaxHold < shortest {
-				return nil, fmt.Errorf("TTL %v or max hold %v is out of range", c.TTL, c.MaxHold)
+				return fmt.Errorf("TTL %v or max hold %v is out of range", c.TTL, c.MaxHold)
 			}
 			// A recovery forgets all leases and lock-delays, and waits for MaxTTL. If the two could
 			// last longer together, the key could be granted too early.
 			if policy.ExceedsMaxTTL(c.TTL, c.LockDelay, s.cluster.MaxTTL) {
-				return nil, fmt.Errorf("TTL %v with lock-delay %v is out of range", c.TTL, c.LockDelay)
+				return fmt.Errorf("TTL %v with lock-delay %v is out of range", c.TTL, c.LockDelay)
 			}
 			// Groups do not know about each other's keys. If this one granted a key of another
 			// group, that group could grant it as well, and the key would have two holders.
 			for _, claim := range c.Claims {
 				if protocol.GroupOf(claim.Key, s.cluster.Groups) != group {
-					return nil, fmt.Errorf("key does not belong to group %d", group)
+					return fmt.Errorf("key does not belong to group %d", group)
 				}
 			}
 		case statemachine.Cancel, statemachine.Release, statemachine.ConfirmUse, statemachine.CloseSession:
 			// Allowed. These affect only the requests of the batch's own session.
 		default:
-			return nil, fmt.Errorf("command %T is not allowed", c)
+			return fmt.Errorf("command %T is not allowed", c)
 		}
 	}
-	// Only what AppendBatch writes may reach the log. Other forms could grow below, when the batch is
+	// Only what AppendBatch writes may reach the log. Other forms could grow when the batch is
 	// encoded again. And replicas that were built with different versions of the MessagePack library
 	// might disagree on whether they are valid.
 	if again, err := statemachine.AppendBatch(make([]byte, 0, len(data)), batch); err != nil || !bytes.Equal(again, data) {
-		return nil, errors.New("batch is not in canonical form")
+		return errors.New("batch is not in canonical form")
 	}
-	restricted := rights.Restrict(batch.Commands)
-	tooLong := s.limitTTLs(batch.Commands)
-	limited := r.limitAcquires(rights, batch.Commands)
-	if restricted || tooLong || limited {
-		return statemachine.AppendBatch(nil, batch)
-	}
-	return data, nil
+	return nil
+}
+
+// restrict replaces each Acquire that exceeds the rights of the peer with a Deny, and reports whether it
+// has changed any command.
+func (c *serverConn) restrict(commands []statemachine.Command) bool {
+	rights := c.policy.Load()
+	restricted := rights.Restrict(commands)
+	tooLong := c.s.limitTTLs(commands)
+	limited := c.rates.limitAcquires(rights, commands)
+	return restricted || tooLong || limited
 }
 
 // limitTTLs replaces each Acquire that exceeds s.MaxTTL with a Deny, and reports whether there was one.

@@ -45,7 +45,7 @@ const (
 
 // serverConn is the server's end of a connection. One goroutine, the reader, runs readLoop, and
 // another, the writer, runs writeLoop. There is one more for each query or admin request in
-// progress, and for each group in which proposals wait.
+// progress.
 type serverConn struct {
 	s       *Server
 	stream  *transport.Stream // set by serve, and closed when ctx is canceled
@@ -65,13 +65,15 @@ type serverConn struct {
 	cancel context.CancelCauseFunc
 	wg     sync.WaitGroup
 
-	unsubscribe   map[statemachine.GroupID]func()    // accessed only by the reader
-	proposers     map[statemachine.GroupID]*proposer // accessed only by the reader
-	unsent        atomic.Int64                       // estimated size of the responses not yet written
-	clusterQueued atomic.Bool                        // a description of the cluster is in queue
-	queued        chan struct{}                      // wakes the writer after respond
-	written       wait.Signal                        // broadcast after each write
-	readTurn      chan struct{}                      // a lock; see inTurn
+	unsubscribe   map[statemachine.GroupID]func() // accessed only by the reader
+	unsent        atomic.Int64                    // estimated size of the responses not yet written
+	clusterQueued atomic.Bool                     // a description of the cluster is in queue
+	queued        chan struct{}                   // wakes the writer after respond
+	written       wait.Signal                     // broadcast after each write
+	readTurn      chan struct{}                   // a lock; see inTurn
+
+	proposersMu sync.Mutex // before scheduler.mu, which is before mu
+	proposers   map[statemachine.GroupID]*proposer
 
 	mu         sync.Mutex
 	queue      []outgoing
@@ -124,6 +126,9 @@ func (c *serverConn) serve(request *transport.Request) {
 		cancel()
 	}
 	c.wg.Wait()
+	for _, p := range c.proposers {
+		p.close()
+	}
 }
 
 // close ends the connection and discards its responses. It does not block.
@@ -219,7 +224,14 @@ func (c *serverConn) handle(r wire.Request) error {
 			cancel()
 		}
 	case wire.OpPropose:
-		return c.propose(r.Group, r.Batch, r.Delay)
+		if submitted, err := c.proposer(r.Group).propose(r.Batch, r.Delay); submitted || err != nil {
+			return err
+		}
+	case wire.OpCredit:
+		group := r.Group
+		c.proposer(group).requestCredit(func(credit protocol.Credit) {
+			c.respond(outgoing{Response: wire.Response{Group: group, Credit: &credit}})
+		})
 	case wire.OpQuery:
 		return c.startRead(r, c.query)
 	case wire.OpAdmin:
@@ -254,30 +266,6 @@ func (c *serverConn) attach(group statemachine.GroupID) {
 	if c.s.setAttached(c) {
 		c.unsubscribe[group] = c.s.replicas.Subscribe(group, c.owner, subscriber{c, group})
 	}
-}
-
-// propose checks a batch and submits it.
-func (c *serverConn) propose(group statemachine.GroupID, batch []byte, delay time.Duration) error {
-	entry, err := c.checkBatch(group, batch)
-	if err != nil {
-		return err
-	}
-	if p := c.proposer(group); !p.holdBack(entry, delay) && !p.submit(entry) {
-		c.limitExcess()
-	}
-	return nil
-}
-
-// checkBatch calls Server.checkBatch. A decoded batch can take 24 times its size, so only a few
-// large ones are checked at a time.
-func (c *serverConn) checkBatch(group statemachine.GroupID, batch []byte) ([]byte, error) {
-	if len(batch) > smallBytes {
-		if err := c.s.decoding.Acquire(c.ctx, c.tenant); err != nil {
-			return nil, err
-		}
-		defer c.s.decoding.Release()
-	}
-	return c.s.checkBatch(c.owner, c.process, c.policy.Load(), c.rates, group, batch)
 }
 
 // startRead checks a query or admin request against the limits, and runs it on a new goroutine. run
@@ -388,24 +376,34 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 		if err := c.s.evaluating.Acquire(ctx, c.tenant); err != nil {
 			return err
 		}
-		defer c.s.evaluating.Release()
-		result, err := c.read(r.Group, q)
-		if err != nil {
-			return err
+		start := time.Now()
+		size, err := c.evaluate(r, q, caughtUp.Index)
+		c.s.evaluating.Release()
+		if size > smallBytes {
+			c.chargeRead(time.Since(start))
 		}
-		// Since the first query, a membership change may have replaced the replica by an empty
-		// one. A process that saw the log index decrease would conclude that committed entries
-		// were lost, and stop.
-		if result.Index < caughtUp.Index && result.Denied == "" {
-			return errBehind
-		}
-		encoded, err := cbor.Marshal(&result)
-		if err != nil {
-			return err
-		}
-		c.respond(outgoing{Response: wire.Response{ID: r.ID}, result: encoded, size: len(encoded)})
-		return nil
+		return err
 	})
+}
+
+// evaluate responds to r with the result of q, which has nothing to wait for, and returns its size. index
+// is what the replica had applied before.
+func (c *serverConn) evaluate(r wire.Request, q protocol.Query, index statemachine.Index) (size int, err error) {
+	result, err := c.read(r.Group, q)
+	if err != nil {
+		return 0, err
+	}
+	// Since then, a membership change may have replaced the replica by an empty one. A process that
+	// saw the log index decrease would conclude that committed entries were lost, and stop.
+	if result.Index < index && result.Denied == "" {
+		return 0, errBehind
+	}
+	encoded, err := cbor.Marshal(&result)
+	if err != nil {
+		return 0, err
+	}
+	c.respond(outgoing{Response: wire.Response{ID: r.ID}, result: encoded, size: len(encoded)})
+	return len(encoded), nil
 }
 
 // inTurn calls read once the connection's earlier reads have had their turns, and the rate of its

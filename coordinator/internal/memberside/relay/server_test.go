@@ -76,6 +76,7 @@ var badRequests = map[string]struct {
 	"long_revoke_key": {revokeFrame(longKey, "r"), "too large"},
 	"long_reason":     {revokeFrame("k", strings.Repeat("r", sm.MaxReasonBytes+1)), "too large"},
 	"control_reason":  {revokeFrame("k", "\x1b[2J"), "malformed"},
+	"drop":            {proposal(2, attacker, sm.Drop{}), "not allowed"},
 	"revoke":          {proposal(2, attacker, sm.Revoke{Key: "k", Token: 1}), "not allowed"},
 	"advance_timer":   {proposal(2, attacker, sm.AdvanceTimer{}), "not allowed"},
 	"long_lock_delay": {optionsProposal(sm.Options{LockDelay: protocoltest.MaxTTL}), "out of range"},
@@ -212,8 +213,7 @@ func TestServer_OpensSessionWithClientLimits(t *testing.T) {
 			{Owner: owner, Process: client, MaxSessions: 4, MaxBytes: 1 << 29},
 			{Owner: owner, Process: sm.Process{Node: 2}, MaxSessions: 4096, MaxBytes: 1 << 29},
 		} {
-			entry, err := f.server.checkBatch(owner, want.Process, nil, nil, 1, nil)
-			f.must(err)
+			entry := f.server.openBatch(owner, want.Process)
 			f.equal("entry", entry, protocol.OpenBatch(want))
 		}
 	})
@@ -260,7 +260,7 @@ func TestServer_FloodIsBounded(t *testing.T) {
 				stop.Store(true)
 				go drain(bad)
 				time.Sleep(requests * time.Second / excessPerSecond) // for those in the socket
-				time.Sleep(smallTimeoutFactor * time.Second)         // for the proposal that was lost
+				time.Sleep(time.Minute)                              // for the proposal that was lost
 				f.wantIdle()
 				f.equal("resumed", done.Load(), true)
 				f.equal("connections", f.connections(), 2)
@@ -269,33 +269,24 @@ func TestServer_FloodIsBounded(t *testing.T) {
 	}
 }
 
-// Neither timeouts nor new connections let a client lengthen the apply backlog.
-func TestServer_ProposalsWaitForLaggingReplica(t *testing.T) {
+// Neither timeouts nor new connections let a tenant lengthen the apply backlog.
+func TestServer_AcquiresWaitForLaggingReplica(t *testing.T) {
 	run(t, func(f *fixture) {
-		good, bulk := f.connect(victim), f.connect(attacker)
-		var large []sm.Command
-		for i := range 100 {
-			a := acquire(i+1, key(1, i))
-			a.Metadata = strings.Repeat("m", sm.MaxMetadataBytes)
-			large = append(large, a)
-		}
-		f.host.Proposals.Store(0)
+		c := f.connect(victim)
 		f.host.SetLag(time.Minute)
-		for range 5 {
-			s := f.raw(wire.Secret{3})
-			f.must(s.Send(proposal(3, wire.Secret{3}, large...)))
-			time.Sleep(2 * time.Second)
-			s.Close()
-		}
-		bulk.Propose(1, encodeBatch(bulk.next(large...)), 0, nil)
-		bulk.Propose(1, encodeBatch(bulk.next()), 0, nil)
-		synctest.Wait()
-		f.equal("proposals", f.host.Proposals.Load(), int64(2))
+		s := f.raw(attacker)
+		f.must(s.Send(proposal(2, attacker, largeBatch()...)))
+		time.Sleep(10 * time.Second)
+		s.Close()
 
 		f.host.SetLag(0)
-		good.commit() // does not wait for the large entry
-		time.Sleep(2 * time.Minute)
-		f.equal("batches applied in order", len(bulk.take()), 2)
+		_, dropped := c.commitOnce(sm.Release{Seq: 1}, acquire(2, key(1, 0)))
+		f.equal("dropped commands", dropped, 1)
+		c.RequestCredit(1, func(credit protocol.Credit) { c.add(credit) })
+		f.equal("credits", len(c.take()), 0)
+		time.Sleep(time.Minute)
+		f.equal("credits after the replica has caught up", len(c.take()), 1)
+		f.equal("grants", c.countGrants(1), 1)
 	})
 }
 

@@ -77,6 +77,8 @@ var rarestPaths = map[string]string{
 	"leases kept after a storage failure":  "storage-failure",
 	"other clusters superseded":            "other-cluster",
 	"overloads checked":                    "overload",
+	"tries during a flood":                 "flood",
+	"bursts on slow disks":                 "slow disks everywhere",
 	"replacements withheld":                "unmounted-volumes",
 	"slow members checked":                 "slow-disk",
 	"stalled members checked":              "stalled-connections",

@@ -151,6 +151,8 @@ var faultKinds = []faultKind{
 		return effect{affected: []*node{n}, responsive: true, checkReaction: func() { r.checkSlowMemberFollows(n) }}
 	}},
 	{"overload", anyMember, (*run).overload},
+	{"flood", anyMember, (*run).flood},
+	{"slow disks everywhere", anyMember, (*run).slowAllDisks},
 	{"full disk", anyMember, func(r *run, n *node) effect {
 		n.SetFaults(func(f *testcluster.Faults) { f.DiskFull = true })
 		if r.rng.IntN(4) == 0 {

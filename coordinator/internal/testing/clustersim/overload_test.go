@@ -2,6 +2,7 @@ package clustersim
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -10,10 +11,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
 )
 
 // overload limits the bandwidth of all logs. For two TTLs, or until the fault heals, a client and up to
@@ -70,5 +73,62 @@ func (r *run) overload(*node) effect {
 		capacity := int64(r.TTL / commitTime)
 		require.GreaterOrEqual(r.t, granted.Load(), capacity/2, "calls granted during an overload")
 		r.reached.add("overloads checked", 1)
+	}}
+}
+
+// flood limits the bandwidth of all logs, and sends the members twice as much in batches of Cancel
+// commands. It lasts for one TTL. No process may lose a lease, and every try of a free key must succeed.
+func (r *run) flood(*node) effect {
+	const bytesPerElection = 500_000
+	bytesPerSecond := int(bytesPerElection / r.ElectionTimeout.Seconds())
+	ctx, cancel := context.WithTimeout(r.ctx, r.TTL)
+	self := transport.Identity{Cluster: clusterName, Client: "flood"}
+	tls := r.tlsFor(self, func() time.Time { return time.Time{} })
+	endpoint, err := transport.New(ctx, transport.Config{Identity: self, TLS: tls, Network: r.network.Host(self.Client)})
+	require.NoError(r.t, err)
+	context.AfterFunc(ctx, func() {
+		cancel()
+		endpoint.Close()
+	})
+	for _, n := range r.members {
+		n.SetFaults(func(f *testcluster.Faults) { f.LogBytesPerSecond = bytesPerSecond })
+		go harness.FloodCancels(ctx, endpoint, n.address, 2*bytesPerSecond/r.size)
+	}
+	return effect{checkReaction: func() {
+		for wait.Sleep(ctx, r.ElectionTimeout) {
+			n := history.Pick(r.rng, r.clients...)
+			key := fmt.Sprint(history.Pick(r.rng, r.freeTags...), "/flood/", time.Now().UnixNano())
+			lease, err := n.process.Coordinator.TryAcquire(r.ctx, key)
+			require.NoError(r.t, err, "a try of %v during a flood", n)
+			require.NoError(r.t, lease.ReleaseAsync())
+			r.reached.add("tries during a flood", 1)
+		}
+	}}
+}
+
+// slowAllDisks delays each write of every member by up to a quarter of the election timeout. That must cost
+// no lease, and must not be taken for an overload: a burst that is many times the smallest window
+// of a member has to be granted within a TTL.
+func (r *run) slowAllDisks(*node) effect {
+	const calls = 500
+	delay := r.upTo(r.ElectionTimeout / 4)
+	for _, n := range r.members {
+		n.SetFaults(func(f *testcluster.Faults) { f.WriteDelay = delay })
+	}
+	return effect{checkReaction: func() {
+		p := history.Pick(r.rng, r.clients...).process
+		p.Overloading.Store(true)
+		prefix := fmt.Sprint(history.Pick(r.rng, r.freeTags...), "/burst/", time.Now().UnixNano(), "/")
+		metadata := coordinator.WithMetadata(strings.Repeat("m", statemachine.MaxMetadataBytes))
+		harness.Parallel(calls, func(i int) {
+			lease, err := p.Coordinator.Acquire(r.ctx, fmt.Sprint(prefix, i), metadata, coordinator.WithWaitTimeout(r.TTL))
+			if err == nil {
+				err = lease.Release(r.ctx)
+			}
+			if err != nil && !errors.Is(err, coordinator.ErrQueueFull) { // the burst exceeds clientBytes
+				r.report(fmt.Sprint("a burst on slow disks: ", err))
+			}
+		})
+		r.reached.add("bursts on slow disks", 1)
 	}}
 }

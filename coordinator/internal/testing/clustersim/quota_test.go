@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -71,9 +72,17 @@ func (c *faultyConn) exceedQuota(resource string, n int, extend func(a *statemac
 func (c *faultyConn) exceedsQuota(a statemachine.Acquire, then []statemachine.Command) bool {
 	batch := c.batch(a)
 	batch.Commands = append(batch.Commands, then...)
-	c.Propose(c.group, c.encode(batch), 0, nil)
-	if _, ok := nextEvent[statemachine.Applied](c); !ok {
-		return false
+	for {
+		c.Propose(c.group, c.encode(batch), 0, nil)
+		applied, ok := nextEvent[statemachine.Applied](c)
+		if !ok {
+			return false
+		}
+		if applied.Dropped < len(batch.Commands) {
+			break
+		}
+		batch.Number++ // the member had no room for a
+		wait.Sleep(c.ctx, c.r.ElectionTimeout/100)
 	}
 	result, _ := nextEvent[statemachine.Event](c)
 	rejected, _ := result.(statemachine.CommandRejected)

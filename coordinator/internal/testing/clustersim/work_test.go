@@ -9,7 +9,19 @@ import (
 
 // exceedWork proposes a batch whose requests have more keys than one entry may handle. It reports
 // whether the group applied the last command, which it must drop.
+//
+// The member truncates the first such batches, until the tenant's window has grown.
 func (c *faultyConn) exceedWork() bool {
+	const batches = 4
+	for range batches {
+		if c.exceedWorkOnce() {
+			return true
+		}
+	}
+	return false
+}
+
+func (c *faultyConn) exceedWorkOnce() bool {
 	var commands []statemachine.Command
 	for range statemachine.MaxEntryKeys / statemachine.MaxClaims {
 		a := c.acquire()
@@ -27,7 +39,7 @@ func (c *faultyConn) exceedWork() bool {
 	if !ok {
 		return false
 	}
-	if applied.Dropped > 0 {
+	if applied.Dropped == len(commands)/2+1 { // the keys of a release count too
 		c.r.reached.add("commands dropped", 1)
 	}
 	result, err := c.Query(c.ctx, c.group, protocol.Query{Key: &protocol.KeyQuery{Key: last.Claims[0].Key}})

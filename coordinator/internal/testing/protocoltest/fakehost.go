@@ -190,6 +190,14 @@ func (h *Host) Propose(group statemachine.GroupID, data []byte, timeout time.Dur
 	done(err)
 }
 
+// LogBytes implements protocol.Replicas. A Host has no log.
+func (h *Host) LogBytes() uint64 { return 0 }
+
+// RequestCredit implements protocol.LocalReplicas. There is always room.
+func (h *Host) RequestCredit(_ statemachine.GroupID, onCredit func(protocol.Credit)) {
+	onCredit(protocol.Credit{Bytes: protocol.MaxBatchBytes})
+}
+
 // Query implements protocol.Host.
 func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (protocol.Result, error) {
 	if q.Linearizable {

@@ -1,0 +1,118 @@
+package session
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/callerside/batcher"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// A member delays, loses, reorders and truncates batches, withholds credit, and replaces events with state
+// copies. The test judges the session only by its effects, so the rules also bind any later mechanism:
+//
+//   - G3: validity counts from the time at which the last applied batch first left the session.
+//   - G5: while it holds a lease, the session sends something in every quarter of the TTL.
+//   - While a batch may be sent, no command but an Acquire waits.
+func TestSession_RenewsWhateverTheMemberDoes(t *testing.T) {
+	const runs, steps, ttl = 20, 400, 10 * time.Second
+	rng := rand.New(rand.NewPCG(testutil.Seed(t), 0))
+	var delayed, withoutCredit int // renewals
+	for range runs {
+		s, machine := newOpen()
+		var (
+			now, lastSend clock.Instant
+			network       []Send
+			lastRef       Ref
+			firstSend     = map[statemachine.BatchNumber]clock.Instant{}
+		)
+		flush := func() {
+			if s.Leases() > 0 {
+				require.LessOrEqual(t, now.Sub(lastSend), ttl/4, "G5")
+			}
+			s.Flush(now)
+			for _, send := range only[Send](s.Effects()) {
+				network = append(network, send)
+				lastSend = now
+				if send.Attempt == 1 {
+					firstSend[send.Number] = now
+				}
+				if send.Delay > 0 {
+					delayed++
+				}
+				if len(decode(t, self, send.Data).Commands) == 0 && s.flow.probeAt != never {
+					withoutCredit++
+				}
+			}
+			if renewed, ok := s.LastRenewal(); ok {
+				require.Equal(t, firstSend[machine.SessionState(self).LastBatch], renewed, "G3")
+			}
+			if len(s.batcher.Inflight()) < batcher.BaseInflight {
+				require.Equal(t, s.batcher.PendingAcquires(), s.batcher.Pending())
+			}
+		}
+		deliver := func(send Send) {
+			b := decode(t, self, send.Data)
+			if keep := rng.IntN(len(b.Commands) + 2); keep < len(b.Commands) {
+				b.Commands = append(b.Commands[:keep], statemachine.Drop{Commands: uint16(len(b.Commands) - keep)})
+			}
+			if e := apply(machine, b); rng.IntN(4) > 0 {
+				s.Applied(e.index, e.events, now)
+			} else {
+				s.Installed(machine.SessionState(self), now)
+			}
+		}
+		for range steps {
+			switch action := rng.IntN(40); {
+			case action < 2:
+				lastRef++
+				s.Acquire(lastRef, waitFor(fmt.Sprint(lastRef), ttl), now)
+			case action == 2:
+				s.Release(1+Ref(rng.IntN(int(lastRef)+1)), now)
+			case action == 3:
+				s.Credit(protocol.Credit{Bytes: 1 + rng.IntN(100), Busy: rng.IntN(2) == 0}, now)
+			case action == 4:
+				network = nil
+			case action == 5:
+				s.Resend(now)
+			case action < 25 && len(network) > 0:
+				i := rng.IntN(len(network))
+				deliver(network[i])
+				network = append(network[:i], network[i+1:]...)
+			default:
+				if next, ok := s.Next(now); ok {
+					now = max(now, next)
+				}
+			}
+			flush()
+		}
+	}
+	require.Positive(t, delayed)
+	require.Positive(t, withoutCredit)
+}
+
+func TestSession_OnlyRoutineRenewalsMayWait(t *testing.T) {
+	const ttl = 8 * time.Second
+	due := at(ttl / 4)
+	delay := func(late time.Duration, input func(*Session)) time.Duration {
+		fx := newFixture(t)
+		fx.session.Acquire(1, waitFor("k", ttl), 0)
+		fx.settle(0)
+		input(fx.session)
+		sends := only[Send](fx.flush(due.Add(late)))
+		return sends[len(sends)-1].Delay
+	}
+	require.Equal(t, ttl/100, delay(0, func(*Session) {}))
+	require.Zero(t, delay(ttl/100, func(*Session) {}), "late")
+	require.Zero(t, delay(0, func(s *Session) { s.RoundTrip(2, due) }), "round trip")
+	require.Zero(t, delay(0, func(s *Session) { s.Acquire(2, waitFor("l", ttl), due) }), "command")
+	require.Zero(t, delay(0, func(s *Session) { s.Resend(due) }), "failover")
+	require.Zero(t, delay(ttl/5, func(s *Session) { s.Flush(due) }), "retry")
+}
