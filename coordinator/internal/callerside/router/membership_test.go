@@ -152,7 +152,7 @@ func TestRoute_ReturnsToRestartedLocalReplicas(t *testing.T) {
 		f.self = transport.Identity{Cluster: protocoltest.ClusterName, Node: 1}
 		f.start("n1:1")
 		f.SetLeader(2) // otherwise the route would keep trying node 1 because it leads
-		type otherReplicas struct{ protocol.Replicas }
+		type otherReplicas struct{ protocol.LocalReplicas }
 		stopped := make(chan struct{})
 		close(stopped)
 		f.router.setLocal(protocol.Local{Replicas: otherReplicas{f.Hosts[1]}, Done: stopped, Cluster: f.Config})

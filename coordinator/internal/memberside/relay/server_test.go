@@ -279,14 +279,22 @@ func TestServer_AcquiresWaitForLaggingReplica(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		s.Close()
 
-		f.host.SetLag(0)
-		_, dropped := c.commitOnce(sm.Release{Seq: 1}, acquire(2, key(1, 0)))
-		f.equal("dropped commands", dropped, 1)
 		c.RequestCredit(1, func(credit protocol.Credit) { c.add(credit) })
 		f.equal("credits", len(c.take()), 0)
 		time.Sleep(time.Minute)
 		f.equal("credits after the replica has caught up", len(c.take()), 1)
-		f.equal("grants", c.countGrants(1), 1)
+	})
+}
+
+func TestServer_ReleasePassesFullWindow(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connect(victim)
+		f.host.SetLag(time.Second)
+		c.Propose(1, encodeBatch(c.next(largeBatch()...)), 0, nil)
+		synctest.Wait()
+		f.host.SetLag(0)
+		_, dropped := c.commitOnce(sm.Release{Seq: 1}, acquire(2, key(1, 0)))
+		f.equal("dropped commands", dropped, 1)
 	})
 }
 

@@ -78,7 +78,7 @@ var rarestPaths = map[string]string{
 	"other clusters superseded":            "other-cluster",
 	"overloads checked":                    "overload",
 	"tries during a flood":                 "flood",
-	"bursts on slow disks":                 "slow disks everywhere",
+	"bursts on slow disks":                 "slow-disks-everywhere",
 	"replacements withheld":                "unmounted-volumes",
 	"slow members checked":                 "slow-disk",
 	"stalled members checked":              "stalled-connections",
