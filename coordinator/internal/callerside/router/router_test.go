@@ -135,6 +135,7 @@ func (f *fixture) restart(ids ...sm.NodeID) {
 	for _, id := range ids {
 		server := relay.NewServer(f.Hosts[id], f.Config, relay.Limits{MaxConnections: f.maxConnections, MaxSessions: 1, MaxBytes: 1 << 30, MaxWatches: 100}, slog.New(slog.DiscardHandler))
 		f.servers[id] = server
+		f.Cleanup(server.Stop)
 		f.listeners[id] = f.Hosts[id].Listen(f, f.network, func(r *transport.Request) {
 			f.streams.Add(1)
 			defer f.streams.Add(-1)

@@ -77,7 +77,7 @@ var rarestPaths = map[string]string{
 	"leases kept after a storage failure":  "storage-failure",
 	"other clusters superseded":            "other-cluster",
 	"overloads checked":                    "overload",
-	"tries during a flood":                 "flood",
+	"floods checked":                       "flood",
 	"bursts on slow disks":                 "slow-disks-everywhere",
 	"replacements withheld":                "unmounted-volumes",
 	"slow members checked":                 "slow-disk",

@@ -86,23 +86,27 @@ func (r *run) flood(*node) effect {
 	tls := r.tlsFor(self, func() time.Time { return time.Time{} })
 	endpoint, err := transport.New(ctx, transport.Config{Identity: self, TLS: tls, Network: r.network.Host(self.Client)})
 	require.NoError(r.t, err)
-	context.AfterFunc(ctx, func() {
-		cancel()
-		endpoint.Close()
-	})
 	for _, n := range r.members {
 		n.SetFaults(func(f *testcluster.Faults) { f.LogBytesPerSecond = bytesPerSecond })
 		go harness.FloodCancels(ctx, endpoint, n.address, 2*bytesPerSecond/r.size)
 	}
-	return effect{checkReaction: func() {
-		for wait.Sleep(ctx, r.ElectionTimeout) {
-			n := history.Pick(r.rng, r.clients...)
-			key := fmt.Sprint(history.Pick(r.rng, r.freeTags...), "/flood/", time.Now().UnixNano())
-			lease, err := n.process.Coordinator.TryAcquire(r.ctx, key)
-			require.NoError(r.t, err, "a try of %v during a flood", n)
-			require.NoError(r.t, lease.ReleaseAsync())
-			r.reached.add("tries during a flood", 1)
+	caller := history.Pick(r.rng, r.clients...).process
+	tag := history.Pick(r.rng, r.freeTags...)
+	tries := harness.Go(func() (failures error) {
+		defer endpoint.Close()
+		defer cancel()
+		for wait.Sleep(ctx, r.ElectionTimeout) && caller != nil { // an earlier fault may have stopped it
+			lease, err := caller.Coordinator.TryAcquire(r.ctx, fmt.Sprint(tag, "/flood/", time.Now().UnixNano()))
+			if err == nil {
+				err = lease.ReleaseAsync()
+			}
+			failures = errors.Join(failures, err)
 		}
+		return failures
+	})
+	return effect{checkReaction: func() {
+		require.NoError(r.t, <-tries, "tries during a flood")
+		r.reached.add("floods checked", 1)
 	}}
 }
 
