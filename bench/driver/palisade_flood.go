@@ -57,6 +57,19 @@ func (c palisadeFloodClient) Acquire(ctx context.Context, key string) (Lease, er
 	return lease, nil
 }
 
+// SetClient is a Client that can lock several keys at once.
+type SetClient interface {
+	AcquireAll(ctx context.Context, keys []string) (Lease, error)
+}
+
+func (c palisadeFloodClient) AcquireAll(ctx context.Context, keys []string) (Lease, error) {
+	set, err := c.node.AcquireAll(ctx, keys)
+	if err != nil {
+		return nil, err
+	}
+	return set, nil
+}
+
 func (c palisadeFloodClient) Pair(ctx context.Context, key string) error {
 	lease, err := c.node.Acquire(ctx, key)
 	if err != nil {

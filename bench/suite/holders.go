@@ -23,9 +23,8 @@ const (
 	maxStarting = 8
 
 	// The overload workloads find the peak with peakWorkers for each client. They then start pairs
-	// at overloadFactor times that rate, and each acquire waits for at most overloadTimeout.
+	// at a multiple of that rate, and each acquire waits for at most overloadTimeout.
 	peakWorkers     = 2
-	overloadFactor  = 2
 	overloadTimeout = 5 * time.Second
 )
 
@@ -35,13 +34,17 @@ func holderWorkloads() []Workload {
 		cost     = "cost of clients that hold one lease each"
 		faults   = "leases that 4,000 clients keep through a leader's crash and a rolling restart"
 		overload = "500 clients hold one lease each, and request twice the peak rate"
+		sets     = "500 clients hold one lease each, and request keys in two groups at four times the peak rate"
 	)
+	overloadSets := withHolders("overload-sets", sets, 500, overloadOf{4, acquireInTwoGroups}.measure)
+	overloadSets.Systems = []string{"clients"}
 	return []Workload{
 		withHolders("holders-250", cost, 250, (*holders).measureCost),
 		withHolders("holders-1000", cost, 1000, (*holders).measureCost),
 		withHolders("holders-4000", cost, 4000, (*holders).measureCost),
 		withHolders("reconnect", faults, 4000, (*holders).restartMembers),
-		withHolders("overload-cpu", overload, 500, (*holders).measureCPUOverload),
+		withHolders("overload-cpu", overload, 500, overloadOf{2, driver.Client.Acquire}.measure),
+		overloadSets,
 	}
 }
 
@@ -187,9 +190,19 @@ func (h *holders) restartMembers(ctx context.Context) error {
 	return errors.Join(err, sleep(ctx, h.trial.Idle))
 }
 
-// measureCPUOverload is like measureOverload, but stops the members for part of the time, as a CPU quota
+// overloadOf describes the calls of an overload.
+type overloadOf struct {
+	factor  float64 // of the peak rate
+	acquire func(driver.Client, context.Context, string) (driver.Lease, error)
+}
+
+func acquireInTwoGroups(c driver.Client, ctx context.Context, key string) (driver.Lease, error) {
+	return c.(driver.SetClient).AcquireAll(ctx, []string{"{a}" + key, "{b}" + key})
+}
+
+// measure is like measureOverload, but stops the members for part of the time, as a CPU quota
 // does. Otherwise the clients, which share the machine, would be overloaded before the members are.
-func (h *holders) measureCPUOverload(ctx context.Context) error {
+func (o overloadOf) measure(h *holders, ctx context.Context) error {
 	const running, stopped = 15 * time.Millisecond, 25 * time.Millisecond
 	signal := func(s syscall.Signal, pause time.Duration) {
 		for _, pid := range h.trial.Cluster.PIDs() {
@@ -207,18 +220,18 @@ func (h *holders) measureCPUOverload(ctx context.Context) error {
 			signal(syscall.SIGCONT, running)
 		}
 	})
-	return h.measureOverload(ctx)
+	return h.measureOverload(ctx, o)
 }
 
 // measureOverload compares the peak rate with that under overload. The overload lasts for
 // Trial.Idle twice. Only the second period counts, because the queues are still filling in the first.
-func (h *holders) measureOverload(ctx context.Context) error {
+func (h *holders) measureOverload(ctx context.Context, o overloadOf) error {
 	var started, completed atomic.Int64
 	pair := func(ctx context.Context) {
 		n := int(started.Add(1))
 		wait, cancel := context.WithTimeout(ctx, overloadTimeout)
 		defer cancel()
-		lease, err := h.clients[n%len(h.clients)].Acquire(wait, fmt.Sprint("overload/", n))
+		lease, err := o.acquire(h.clients[n%len(h.clients)], wait, fmt.Sprint("overload/", n))
 		if err == nil && lease.Release(ctx) == nil {
 			completed.Add(1)
 		}
@@ -254,7 +267,7 @@ func (h *holders) measureOverload(ctx context.Context) error {
 		defer wg.Wait()
 		start := time.Now()
 		for n := 0; sleep(ctx, time.Millisecond) == nil; {
-			due := int(overloadFactor * peak * time.Since(start).Seconds())
+			due := int(o.factor * peak * time.Since(start).Seconds())
 			for ; n < due; n++ {
 				wg.Go(func() { pair(ctx) })
 			}

@@ -174,6 +174,8 @@ func TestRecovery_InterruptedWait(t *testing.T) {
 		require.EqualValues(t, 1, repeated.Generation)
 
 		loseDisks(c, 2, 3)
+		// While node 1 still reports that it leads, the command would only resume the previous recovery.
+		waitCluster(t, n.Coordinator(), func(info admin.Cluster) bool { return info.Stale })
 		startRecovery(t, n.Coordinator(), admin.RecoveryOptions{})
 		time.Sleep(pastShortWait)
 		requireRecovering(t, n.Coordinator())
