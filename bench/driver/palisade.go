@@ -120,6 +120,9 @@ func openPalisade(ctx context.Context, s Config) (*palisadeCluster, error) {
 	if s.TLS {
 		c.certs = filepath.Join(s.Dir, "certs")
 		request := certs.Request{Cluster: clusterName, Member: true, Clients: []string{clientName, floodName}}
+		for tenant := range Tenants {
+			request.Clients = append(request.Clients, tenantName(tenant))
+		}
 		if _, err := certs.Ensure(c.certs, request); err != nil {
 			return nil, errors.Join(err, c.Close())
 		}

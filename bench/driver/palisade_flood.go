@@ -2,6 +2,7 @@ package driver
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"time"
 
@@ -15,6 +16,19 @@ const (
 	clientName = "bench"
 	floodName  = "flood"
 )
+
+func tenantName(tenant int) string { return fmt.Sprint("tenant-", tenant) }
+
+// ConnectTenant implements MultiTenant.
+func (c *palisadeClientCluster) ConnectTenant(ctx context.Context, tenant int) (*coordinator.Coordinator, error) {
+	tls := tlsFiles(c.members.certs, transport.Identity{Client: tenantName(tenant)})
+	return connectPalisade(ctx, c.members.seeds(), tls, time.Minute)
+}
+
+// Tags implements Tagger.
+func (c *palisadeClientCluster) Tags(ctx context.Context) ([]string, error) {
+	return c.members.Tags(ctx)
+}
 
 // clientTLS returns the credentials of every client but those of a flood.
 func (c *palisadeCluster) clientTLS() transport.TLS {

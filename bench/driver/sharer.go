@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/bench/loadgen"
+	"github.com/palisade-go/palisade/coordinator"
 )
 
 // Flood is the kind of request with which a faulty service floods a cluster. See flood.go.
@@ -18,6 +19,7 @@ const (
 	FloodConnections Flood = "connections"
 	FloodLists       Flood = "lists"
 	FloodAttaches    Flood = "attaches"
+	FloodUnread      Flood = "unread" // reads of HotKey, by a process that is stopped most of the time
 )
 
 // Sharer is a Cluster that supports the noisy workloads, in which two services share it.
@@ -27,6 +29,18 @@ type Sharer interface {
 	Dial(ctx context.Context, ttl time.Duration) (loadgen.Locker, error)
 	// StartFlood starts a process of the other service, and returns once it is flooding.
 	StartFlood(ctx context.Context, kind Flood) (Flooder, error)
+}
+
+// Tenants is the number of tenants of a MultiTenant.
+const Tenants = 12
+
+// MultiTenant is a Cluster that supports the memory workloads.
+type MultiTenant interface {
+	Sharer
+	LeaderKiller
+	Tagger
+	// ConnectTenant returns a new client of a tenant, which is less than Tenants.
+	ConnectTenant(ctx context.Context, tenant int) (*coordinator.Coordinator, error)
 }
 
 // Flooder is a process that floods a cluster.

@@ -160,17 +160,17 @@ func (h *holders) measureCost(ctx context.Context) error {
 		v.setMax(Syncs, float64(after[i].Syncs-before[i].Syncs)/seconds)
 		v.setMax(Allocation, float64(after[i].Allocated-before[i].Allocated)/1e6/seconds)
 	}
-	return h.measureMemory(PeakMemory)
+	return h.values.setPeakMemory(PeakMemory, h.trial.Cluster)
 }
 
-// measureMemory sets m to the most memory that any member has used so far.
-func (h *holders) measureMemory(m Metric) error {
-	for _, pid := range h.trial.Cluster.PIDs() {
+// setPeakMemory sets m to the most memory that any member has used so far.
+func (v Values) setPeakMemory(m Metric, c driver.Cluster) error {
+	for _, pid := range c.PIDs() {
 		bytes, err := process.PeakMemory(pid)
 		if err != nil {
 			return err
 		}
-		h.values.setMax(m, float64(bytes)/(1<<20))
+		v.setMax(m, float64(bytes)/(1<<20))
 	}
 	return nil
 }
@@ -245,7 +245,7 @@ func (h *holders) measureOverload(ctx context.Context, o overloadOf) error {
 		wg.Go(func() { load(ctx) })
 		err := sleep(ctx, warmup)
 		before, start := completed.Load(), time.Now()
-		err = errors.Join(err, sleep(ctx, h.trial.Idle), h.measureMemory(memory))
+		err = errors.Join(err, sleep(ctx, h.trial.Idle), h.values.setPeakMemory(memory, h.trial.Cluster))
 		return float64(completed.Load()-before) / time.Since(start).Seconds(), err
 	}
 

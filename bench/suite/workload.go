@@ -109,7 +109,7 @@ func All() []Workload {
 		delayed(onEveryMember, 1), delayed(onEveryMember, delayGroups),
 		idle(0), idle(32),
 		leases(), listPages(), spares(),
-	}, holderWorkloads(), noisyWorkloads())
+	}, holderWorkloads(), memoryWorkloads(), noisyWorkloads())
 }
 
 // Select returns the workloads in a comma-separated list, or all workloads if the
@@ -218,7 +218,7 @@ var Metrics = []Metric{
 	ToNextGrant, ToNextGrantByTTL, LongestPause, FailedPairs, LogUse, CPU,
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, Rebuild, LeasesKept,
 	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient, Memory, CPUByClients, MemoryByClients, GrowthByClients,
-	Syncs, Allocation, PeakRate, MemoryBefore, PeakMemory,
+	Syncs, Allocation, PeakRate, MinimumHolds, MemoryFull, MemoryBefore, PeakMemory,
 	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,
 	LeasesLost, NewClient, FloodCompleted, FloodFailed,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99,

@@ -1,0 +1,187 @@
+package suite
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"math/bits"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// The metrics of the memory workloads.
+var (
+	MinimumHolds = Metric{"minimum holds", "", true}
+	MemoryFull   = Metric{"largest RSS when the quotas are full", "MiB", false}
+)
+
+const (
+	// memoryWorkers is the number of goroutines that take minimum holds.
+	memoryWorkers = 256
+	// churnRequests is how many requests of 1 KiB make every replica save a snapshot and truncate its log.
+	churnRequests = 100_000
+)
+
+// memoryWorkloads returns the workloads in which clients use as much of the members' memory as the default limits allow.
+func memoryWorkloads() []Workload {
+	return []Workload{
+		withFullQuotas("memory-holds", "one client fills its quota with minimum holds that have 1 KiB of metadata", 1, false),
+		withFullQuotas("memory-tenants", "a dozen tenants fill their quotas with such holds", driver.Tenants, false),
+		withFullQuotas("memory-all", "a dozen tenants use all bytes, connections and watches, and leave large responses unread", driver.Tenants, true),
+	}
+}
+
+// memoryRun holds the state of a memory workload.
+type memoryRun struct {
+	trial   Trial
+	cluster driver.MultiTenant
+	clients []*coordinator.Coordinator // the first ones are indexed by tenant
+	watches sync.WaitGroup
+	holds   atomic.Int64
+	values  Values
+}
+
+// withFullQuotas returns a workload that measures the members' peak memory while they fill up, save
+// snapshots, restart and install snapshots.
+func withFullQuotas(name, description string, tenants int, allLimits bool) Workload {
+	return Workload{
+		Name:        name,
+		Description: description,
+		Systems:     []string{"clients"},
+		TLS:         true,
+		Exclusive:   true,
+		Measure: func(ctx context.Context, t Trial) (Values, error) {
+			r := &memoryRun{trial: t, cluster: t.Cluster.(driver.MultiTenant), values: Values{}}
+			defer r.close()
+			if err := r.fill(ctx, tenants); err != nil {
+				return nil, err
+			}
+			if allLimits {
+				flooder, err := r.cluster.StartFlood(ctx, driver.FloodUnread)
+				if err != nil {
+					return nil, err
+				}
+				defer func() { _, _ = flooder.Stop(ctx) }() // the members have closed its connections
+				if err := r.connectAll(ctx); err != nil {
+					return nil, err
+				}
+			}
+			return r.values, r.churn(ctx)
+		},
+	}
+}
+
+func (r *memoryRun) close() {
+	concurrently(len(r.clients), func(i int) { _ = r.clients[i].Close() }) // the members may have refused it
+	r.watches.Wait()
+}
+
+// hold leaves a minimum hold on key. Its metadata is random, so that the log cannot compress it.
+func (r *memoryRun) hold(ctx context.Context, tenant int, key string) error {
+	var text strings.Builder
+	for text.Len() < statemachine.MaxMetadataBytes {
+		text.WriteString(rand.Text())
+	}
+	metadata := coordinator.WithMetadata(text.String()[:statemachine.MaxMetadataBytes])
+	lease, err := r.clients[tenant].Acquire(ctx, key, metadata, coordinator.WithShared(), coordinator.WithMinHold(time.Hour))
+	if err != nil {
+		return err
+	}
+	r.holds.Add(1)
+	return lease.ReleaseAsync()
+}
+
+// holdUntilRefused takes minimum holds until about the given number of requests have exceeded the quota.
+// The first holds share one key, which makes the responses of driver.FloodUnread large.
+func (r *memoryRun) holdUntilRefused(ctx context.Context, tenant, refusals int) error {
+	errs := make([]error, memoryWorkers)
+	concurrently(memoryWorkers, func(i int) {
+		for left := refusals / memoryWorkers; left > 0 && errs[i] == nil; {
+			key := rand.Text()
+			if r.holds.Load() < statemachine.MaxListedHolders {
+				key = driver.HotKey
+			}
+			if err := r.hold(ctx, tenant, key); errors.Is(err, coordinator.ErrQueueFull) {
+				left--
+			} else {
+				errs[i] = err
+			}
+		}
+	})
+	return cmp.Or(errs...)
+}
+
+// fill makes one tenant after another use its quota in every group.
+func (r *memoryRun) fill(ctx context.Context, tenants int) error {
+	const refusals = 16 * memoryWorkers // the groups do not become full together
+	for tenant := range tenants {
+		client, err := r.cluster.ConnectTenant(ctx, tenant)
+		if err != nil {
+			return err
+		}
+		r.clients = append(r.clients, client)
+		if err := r.holdUntilRefused(ctx, tenant, refusals); err != nil {
+			return err
+		}
+	}
+	r.values.set(MinimumHolds, float64(r.holds.Load()))
+	return r.values.setPeakMemory(MemoryFull, r.trial.Cluster)
+}
+
+// connectAll adds twice Trial.Holders clients, each with a session in every group and its part of all watches.
+func (r *memoryRun) connectAll(ctx context.Context) error {
+	count := 2 * r.trial.Holders
+	tags, err := r.cluster.Tags(ctx)
+	if err != nil {
+		return err
+	}
+	starting := make(chan struct{}, 8*maxStarting)
+	for i := range count {
+		// Each tenant has half as many as the previous one, like its quota.
+		tenant := min(bits.Len(uint(count/(count-i))), driver.Tenants) - 1
+		starting <- struct{}{}
+		client, err := r.cluster.ConnectTenant(ctx, tenant)
+		if err != nil {
+			return err
+		}
+		r.clients = append(r.clients, client)
+		r.watches.Go(func() {
+			for _, tag := range tags {
+				_, _ = client.TryAcquire(ctx, tag+rand.Text()) // exceeds the quota, but opens a session
+			}
+			<-starting
+			concurrently(member.DefaultMaxClientWatches/member.DefaultMaxClientConnections, func(n int) {
+				for range client.Watch(ctx, fmt.Sprint("memory/", i, "/", n)) {
+					continue // until the watch is refused or the client closes
+				}
+			})
+		})
+	}
+	return nil
+}
+
+// churn fills the log while a follower is down. After its restart, the follower loads its own
+// snapshots, and then replaces them with the leader's.
+func (r *memoryRun) churn(ctx context.Context) error {
+	leader, err := r.cluster.Leader(ctx, driver.HotKey)
+	if err != nil {
+		return err
+	}
+	follower := (leader + 1) % driver.Members
+	return errors.Join(
+		r.values.setPeakMemory(PeakMemory, r.trial.Cluster),
+		r.cluster.Kill(follower),
+		r.holdUntilRefused(ctx, 0, churnRequests),
+		r.cluster.RestartMember(ctx, follower),
+		r.values.setPeakMemory(PeakMemory, r.trial.Cluster),
+	)
+}
