@@ -227,7 +227,7 @@ func TestClientLimits(t *testing.T) {
 	})
 	t.Run("MaxBytes", func(t *testing.T) {
 		inBubble(t, func(t *testing.T) {
-			c, n := start(t, member.ClientLimits{MaxBytes: 2 * (256 + 128 + len("a"))})
+			c, n := start(t, member.ClientLimits{MaxBytes: 2 * (192 + 192 + len("a"))})
 			lease := n.Acquire(t, "a")
 			requireFull(t, n, "ClientLimits.MaxBytes")
 			c.Node(1).Acquire(t, "member")

@@ -63,7 +63,7 @@ const (
 	RefusedDigest                     // it has another digest
 	RefusedRevoked                    // the lease was revoked
 	RefusedInvalid                    // the duration is out of range, or the lease has several keys or a max hold
-	RefusedQuota                      // the delays of a member would exceed its quota
+	RefusedQuota                      // the detached lock would exceed the tenant's quota
 )
 
 // ValidDetachDuration reports whether a detached lock may be given the duration d.
@@ -76,8 +76,12 @@ func (m *Machine) CheckDetach(c Detach) Refusal {
 		return RefusedAbsent
 	}
 	s := r.bucket.session
-	// The quota of a client includes its leases already; see checkAcquireQuotas.
-	needsQuota := !s.Process.IsClient() && s.MaxBytes != 0 && !r.hasDetachment()
+	// The quota of a client includes the lease already; see checkAcquireQuotas.
+	added := r.size() - s.chargedBytes(r.size())
+	if !r.hasDelay() {
+		added += timerBytes
+	}
+	needsQuota := added > 0 && s.MaxBytes != 0 && !r.hasDetachment()
 	switch {
 	case !ValidDetachDuration(c.Duration), len(r.claims()) > 1, r.options().maxHold != 0:
 		return RefusedInvalid
@@ -85,7 +89,7 @@ func (m *Machine) CheckDetach(c Detach) Refusal {
 		return RefusedDigest
 	case r.ext().revoked != nil:
 		return RefusedRevoked
-	case needsQuota && m.checkQuota(s.Process, ResourceBytes, s.account.used[ResourceBytes], r.size(), s.MaxBytes) != nil:
+	case needsQuota && m.checkQuota(s.Process, ResourceBytes, s.account.used[ResourceBytes], added, s.MaxBytes) != nil:
 		return RefusedQuota
 	}
 	return 0
@@ -117,9 +121,11 @@ func (r *request) hasDetachment() bool { return r.ext().detachment.Remaining > 0
 
 func (m *Machine) detach(c Detach) {
 	if r := m.find(c.Lease); m.CheckDetach(c) == 0 && r.phase == held {
+		oldSize := r.size()
 		d := &r.mutableExt().detachment
 		d.Digest = c.Digest
 		d.Remaining = max(d.Remaining, c.Duration) // c may be a late copy from an earlier call
+		r.recharge(oldSize)
 	}
 }
 

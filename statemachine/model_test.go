@@ -218,7 +218,11 @@ func (m *model) detach(c Detach) {
 		return
 	}
 	s := m.session(r.id.Session)
-	allowed := s.Process.Node == 0 || s.MaxBytes == 0 || m.checkQuota(s.Process, ResourceBytes, modelSize(r.Acquire), s.MaxBytes) == nil
+	added := modelSize(r.Acquire, true)
+	if s.Process.Node == 0 {
+		added -= modelSize(r.Acquire, false)
+	}
+	allowed := added == 0 || s.MaxBytes == 0 || m.checkQuota(s.Process, ResourceBytes, added, s.MaxBytes) == nil
 	if r.detached.Remaining > 0 {
 		allowed = r.detached.Digest == c.Digest
 	}
@@ -353,10 +357,13 @@ func (m *model) empty(s *Session) bool {
 	return m.find(func(r modelRequest) bool { return r.id.Session == s.ID && !r.delay }) == nil
 }
 
-func modelSize(c Acquire) int {
-	n := 256 + len(c.RequestID+c.Metadata+c.Trace) + 24*len(c.Holding)
+func modelSize(c Acquire, outlastsLease bool) int {
+	n := 192 + len(c.RequestID+c.Metadata+c.Trace) + 24*len(c.Holding)
 	for _, claim := range c.Claims {
-		n += 128 + len(claim.Key)
+		n += 192 + len(claim.Key)
+	}
+	if outlastsLease || c.MaxHold+c.MinHold+c.LockDelay != 0 {
+		n += 768
 	}
 	return n
 }
@@ -376,7 +383,7 @@ func (m *model) used(r Resource) map[Process]int {
 	}
 	for _, request := range m.requests {
 		if r == ResourceBytes && (request.process.Node == 0 || request.delay) {
-			used[request.process.Tenant()] += modelSize(request.Acquire)
+			used[request.process.Tenant()] += modelSize(request.Acquire, request.delay || request.detached.Remaining > 0)
 		}
 	}
 	return used
@@ -389,7 +396,7 @@ func (m *model) checkAcquireQuotas(s *Session, c Acquire) *QuotaExceeded {
 	if s.MaxBytes == 0 || s.Process.Node != 0 && c.MinHold+c.LockDelay == 0 {
 		return nil
 	}
-	return m.checkQuota(s.Process, ResourceBytes, modelSize(c), s.MaxBytes)
+	return m.checkQuota(s.Process, ResourceBytes, modelSize(c, false), s.MaxBytes)
 }
 
 func (m *model) checkQuota(p Process, r Resource, n int, limit uint64) *QuotaExceeded {

@@ -212,7 +212,7 @@ func (q *queueLengths) move(from, to int) {
 	}
 }
 
-// minTableShrink is the size up to which a table is never rebuilt.
+// minTableShrink is the size up to which a table never rebuilds itself.
 const minTableShrink = 1024
 
 // maxTableShrink is the size above which a table is never rebuilt, because the copy would delay
@@ -245,9 +245,13 @@ func (t *table[K, V]) put(k K, v V) {
 
 func (t *table[K, V]) remove(k K) {
 	delete(t.entries, k)
-	if t.peak <= minTableShrink || len(t.entries) > min(t.peak/8, maxTableShrink) {
-		return
+	if t.peak > minTableShrink && len(t.entries) <= min(t.peak/8, maxTableShrink) {
+		t.rebuild()
 	}
+}
+
+// rebuild releases the memory of the entries that were removed.
+func (t *table[K, V]) rebuild() {
 	rebuilt := make(map[K]V, len(t.entries))
 	for k, v := range t.entries {
 		rebuilt[k] = v

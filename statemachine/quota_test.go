@@ -47,7 +47,7 @@ func (g sharedGroup) fill(p Process, o Options, then ...Command) int {
 
 func TestQuota_NamesFillTheGroup(t *testing.T) {
 	skipIfCheckingInvariants(t)
-	const size = requestBytes + claimBytes + 8 // of a request of lock
+	const size = requestBytes + claimBytes + timerBytes + 8 // of a minimum hold of lock
 	for name, c := range map[string]struct {
 		resource Resource
 		options  Options
@@ -74,7 +74,7 @@ func TestQuota_NamesFillTheGroup(t *testing.T) {
 				require.Equal(t, want, g.fill(Process{Client: fmt.Sprint("faulty-", i+1)}, c.options, c.then...))
 			}
 			g.fill(Process{Client: "last"}, c.options, c.then...)
-			victim := g.lock(Process{Client: "app"}, Options{})
+			victim := g.lock(Process{Client: "app"}, c.options)
 			require.Equal(t, first, victim.Largest)
 			require.Zero(t, victim.Used)
 

@@ -131,10 +131,14 @@ func (r *request) id() LeaseID { return LeaseID{Session: r.bucket.session.ID, Se
 // Sizes charged against OpenSession.MaxBytes, in addition to the length of each
 // string. They affect outcomes, so changing one requires a new machine version.
 const (
-	requestBytes = 256
-	claimBytes   = 128
+	requestBytes = 192
+	claimBytes   = 192
 	holdingBytes = 24
 	revokedBytes = 48 // an element of Session.Revoked
+	// timerBytes is for a request with a max hold, minimum hold, lock-delay or detachment. It covers the timers
+	// that every replica runs for it, and the bucket and the indexes of its delay. A lease pays for those in
+	// advance, because its end cannot be refused.
+	timerBytes = 768
 )
 
 // size estimates the memory that r occupies.
@@ -143,6 +147,9 @@ func (r *request) size() uint64 {
 	n := requestBytes + len(t.requestID) + len(t.metadata) + len(t.trace) + holdingBytes*len(r.ext().Holding)
 	for _, c := range r.claims() {
 		n += claimBytes + len(c.name)
+	}
+	if t.maxHold != 0 || r.hasDelay() || r.phase == delayed {
+		n += timerBytes
 	}
 	return uint64(n)
 }
@@ -153,7 +160,17 @@ func (c Acquire) size() uint64 {
 	for _, claim := range c.Claims {
 		n += claimBytes + len(claim.Key)
 	}
+	if c.MaxHold != 0 || c.HasDelay() {
+		n += timerBytes
+	}
 	return uint64(n)
+}
+
+// recharge updates the account of r after a change to its timers. oldSize is r.size() before the change.
+func (r *request) recharge(oldSize uint64) {
+	s := r.bucket.session
+	s.account.refund(ResourceBytes, s.chargedBytes(oldSize))
+	s.account.charge(ResourceBytes, s.chargedBytes(r.size()))
 }
 
 func (r *request) ttl() time.Duration { return r.bucket.ttl }

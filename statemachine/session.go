@@ -182,6 +182,20 @@ func (m *Machine) unlink(r *request) {
 		s.requests = table[Seq, *request]{}
 		s.buckets = nil
 	}
+	s.shrink()
+}
+
+// minSessionShrink is the number of requests for which a session may always keep room.
+const minSessionShrink = 16
+
+// shrink releases the memory of ended requests, sooner than a table does by itself. Otherwise each of
+// thousands of sessions could take a thousand leases, and release all but one. It would keep 40 KiB
+// that no quota counts.
+func (s *session) shrink() {
+	if peak := s.requests.peak; peak > minSessionShrink && s.requests.size() <= peak/4 {
+		s.requests.rebuild()
+		s.buckets = slices.Clone(s.buckets)
+	}
 }
 
 func (s *session) search(ttl time.Duration) (int, bool) {

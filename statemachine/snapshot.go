@@ -73,38 +73,49 @@ func (rec *requestRecord) set(r *request) {
 	}
 }
 
-// typicalRecordBytes is a little more than the record of a lease with a short key and no metadata.
-const typicalRecordBytes = 80
+// snapshotPartBytes is the size at which SnapshotParts begins another part.
+const snapshotPartBytes = 16 << 10
 
 // Snapshot encodes the entire state in one pass, for [Load]. The caller owns the result. Equal states
 // have equal snapshots.
-func (m *Machine) Snapshot() []byte {
+func (m *Machine) Snapshot() []byte { return slices.Concat(m.SnapshotParts()...) }
+
+// SnapshotParts returns the result of [Machine.Snapshot] in parts. It needs half as much memory, because the
+// size of a snapshot is not known in advance.
+func (m *Machine) SnapshotParts() (parts [][]byte) {
 	sessions, delays := sortedSessions(m.sessions), m.sortedDelays()
 	requests := m.leases + m.waiters + len(delays)
-	e := newEncoder(make([]byte, 0, (1+len(sessions)+requests)*typicalRecordBytes))
+	e := newEncoder(nil)
+	add := func(record any) {
+		if e.buf.Len() >= snapshotPartBytes {
+			parts = append(parts, slices.Clone(e.buf.Bytes()))
+			e.buf.Reset()
+		}
+		e.encode(record)
+	}
 	e.encode(m.meta.Version)
 	e.encode(&snapshotHeader{
 		Group: m.group, Applied: m.meta.Applied, Counter: m.meta.Counter, Catalog: m.catalog, Traffic: m.traffic,
 		Sessions: uint64(len(sessions)), Requests: uint64(requests),
 	})
 	for _, s := range sessions {
-		e.encode(&s.Session)
+		add(&s.Session)
 	}
 	var rec requestRecord
 	for _, s := range sessions {
 		for r := range s.all() {
 			rec.set(r)
-			e.encode(&rec)
+			add(&rec)
 		}
 	}
 	for _, r := range delays {
 		rec.set(r)
-		e.encode(&rec)
+		add(&rec)
 	}
 	if e.err != nil { // the machine holds only validated data
 		panicf("encode snapshot: %w", e.err)
 	}
-	return e.buf.Bytes()
+	return append(parts, e.buf.Bytes())
 }
 
 // Load restores a machine from the result of [Machine.Snapshot], which it does not retain. It uses

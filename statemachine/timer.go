@@ -185,6 +185,7 @@ func (m *Machine) endByTimer(r *request, reason EndReason) {
 // claims in place.
 func (m *Machine) endDelay(r *request, kind TimerKind) {
 	m.stopTimers(r, kind)
+	oldSize := r.size()
 	switch kind {
 	case TimerMinHold:
 		r.mutableExt().MinHold = 0
@@ -194,6 +195,7 @@ func (m *Machine) endDelay(r *request, kind TimerKind) {
 		r.mutableExt().detachment = Detachment{}
 		m.startTimers(r, TimerLockDelay)
 	}
+	r.recharge(oldSize)
 	m.changed(r)
 	if r.phase == delayed && !r.hasDelay() {
 		m.unlinkDelay(r)
@@ -227,10 +229,12 @@ func (m *Machine) clearDelays(r *request) {
 	if !r.hasDelay() {
 		return
 	}
+	oldSize := r.size()
 	m.stopTimers(r, TimerMinHold)
 	r.mutableExt().MinHold = 0
 	r.mutableExt().LockDelay = 0
 	r.mutableExt().detachment = Detachment{}
+	r.recharge(oldSize)
 }
 
 // delayBucket returns the bucket of a delay. A request finds its session ID, process and

@@ -31,9 +31,10 @@ type palisadeCluster struct {
 	nodes   []*process.Process
 	clients []*process.Process // see Config.ClientProcesses
 
-	logBandwidth int
-	syncTime     time.Duration
-	tags         []string // result of Tags, once known
+	maxClientBytes int
+	logBandwidth   int
+	syncTime       time.Duration
+	tags           []string // result of Tags, once known
 
 	proxies []func() // stop functions; nil unless Config.Delay is set
 }
@@ -117,6 +118,9 @@ func openPalisade(ctx context.Context, s Config) (*palisadeCluster, error) {
 	}
 	c := &palisadeCluster{spawn: spawner(s.Program), dir: s.Dir, groups: s.Groups, ports: ports, nodes: make([]*process.Process, members)}
 	c.logBandwidth, c.syncTime = s.LogBandwidth, s.SyncTime
+	if s.ClientProcesses > 0 {
+		c.maxClientBytes = 1 << 30 // for a million leases of one tenant
+	}
 	if s.TLS {
 		c.certs = filepath.Join(s.Dir, "certs")
 		request := certs.Request{Cluster: clusterName, Member: true, Clients: []string{clientName, floodName}}
@@ -187,7 +191,7 @@ func (c *palisadeCluster) start(ctx context.Context, i int) error {
 func (c *palisadeCluster) openArgs(i int, listen string) PalisadeOpenArgs {
 	args := PalisadeOpenArgs{
 		Dir: filepath.Join(c.dir, nodeName(i)), NodeID: nodeNumber(i), Peers: map[number]string{}, Listen: listen,
-		Groups: c.groups, Certs: c.certs, LogBandwidth: c.logBandwidth, SyncTime: c.syncTime,
+		Groups: c.groups, Certs: c.certs, LogBandwidth: c.logBandwidth, SyncTime: c.syncTime, MaxClientBytes: c.maxClientBytes,
 	}
 	for j := range c.nodes {
 		args.Peers[nodeNumber(j)] = c.ports.Address(j)

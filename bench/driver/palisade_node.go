@@ -47,15 +47,16 @@ type number = uint64
 
 // PalisadeOpenArgs configures a node. PalisadePrevious sends it to earlier builds, so its fields keep their names and types.
 type PalisadeOpenArgs struct {
-	Dir          string
-	NodeID       number
-	Peers        map[number]string // the addresses at which the members listen
-	Listen       string
-	Advertise    string // set only with proxies
-	Groups       int    // 0 selects the default
-	Certs        string // directory of the certificates, or empty for no TLS
-	LogBandwidth int    // see Config
-	SyncTime     time.Duration
+	Dir            string
+	NodeID         number
+	Peers          map[number]string // the addresses at which the members listen
+	Listen         string
+	Advertise      string // set only with proxies
+	Groups         int    // 0 selects the default
+	Certs          string // directory of the certificates, or empty for no TLS
+	LogBandwidth   int    // see Config
+	SyncTime       time.Duration
+	MaxClientBytes int // 0 selects the default
 }
 
 func tlsFiles(dir string, id transport.Identity) transport.TLS {
@@ -79,6 +80,8 @@ func (s PalisadeOpenArgs) config() member.Config {
 		Replicas:  Replicas,
 		TLS:       tlsFiles(s.Certs, transport.Identity{Member: true}),
 		Logger:    slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
+
+		ClientLimits: member.ClientLimits{MaxBytes: s.MaxClientBytes},
 	}
 }
 

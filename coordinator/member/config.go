@@ -28,8 +28,8 @@ const (
 
 	DefaultMaxClientConnections = 8192
 	DefaultMaxClientSessions    = 8192
-	DefaultMaxClientBytes       = 1 << 30
-	DefaultMaxClientWatches     = 32768
+	DefaultMaxClientBytes       = 64 << 20
+	DefaultMaxClientWatches     = 16384
 )
 
 // Storage says whether a data directory outlives its process; see Config.Storage.

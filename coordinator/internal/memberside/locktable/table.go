@@ -142,8 +142,24 @@ type Entry struct {
 	events []statemachine.Event
 }
 
+// maxDecodedBytes is the size of the entries at which Apply stops decoding ahead. A replica that has fallen
+// behind gets up to 64 MiB in one call, and the commands and events of an entry can take 24 times its size.
+const maxDecodedBytes = 64 << 10
+
 // Apply applies entries, which it modifies, and delivers their events. It does nothing after a failure.
 func (t *Table) Apply(entries []Entry) {
+	for len(entries) > 0 {
+		count := 0
+		for size := 0; count < len(entries) && size < maxDecodedBytes; count++ {
+			size += len(entries[count].Data)
+		}
+		t.decodeAndApply(entries[:count])
+		clear(entries[:count])
+		entries = entries[count:]
+	}
+}
+
+func (t *Table) decodeAndApply(entries []Entry) {
 	for i := range entries {
 		batch, err := statemachine.DecodeBatch(entries[i].Data)
 		if err != nil {

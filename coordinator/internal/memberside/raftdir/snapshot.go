@@ -65,8 +65,12 @@ func ReadSnapshot(fs vfs.FS, path string) (Snapshot, error) {
 		return Snapshot{}, err
 	}
 	defer file.Close()
-	data, err := io.ReadAll(file)
+	info, err := file.Stat()
 	if err != nil {
+		return Snapshot{}, err
+	}
+	data := make([]byte, info.Size())
+	if _, err := io.ReadFull(file, data); err != nil {
 		return Snapshot{}, err
 	}
 	state, err := parseSnapshot(data)

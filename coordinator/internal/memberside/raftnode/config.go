@@ -136,8 +136,10 @@ const (
 	electionTicks  = 10
 	heartbeatTicks = 1
 
-	commitShards   = 1 // unused while NotifyCommit is off
-	snapshotShards = 4
+	commitShards = 1 // unused while NotifyCommit is off
+	// snapshotShards is the number of replicas that save or load a snapshot at a time. Each needs memory for
+	// the encoded table, and one that loads also has two tables.
+	snapshotShards = 1
 	// closeShards is the number of replicas that close concurrently. Dragonboat
 	// allows 5 s for all of them.
 	closeShards = 4

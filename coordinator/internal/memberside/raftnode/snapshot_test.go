@@ -213,7 +213,7 @@ func TestSnapshot_SlowLink(t *testing.T) {
 	}{
 		{"8 Mbit", 1, 3 * mebibyte, 8 * megabit, election},
 		{"1 Mbit and a short election timeout", 1, mebibyte, megabit, 100 * time.Millisecond},
-		{"more groups than workers", snapshotShards + 2, mebibyte / 2, 8 * megabit, election},
+		{"more groups than workers", snapshotShards + 5, mebibyte / 2, 8 * megabit, election},
 	} {
 		simulate(t, test.name, func(t *testing.T) {
 			if test.groups > 1 {

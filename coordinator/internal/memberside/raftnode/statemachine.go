@@ -73,19 +73,23 @@ func (s *stateMachine) PrepareSnapshot() (any, error) {
 	r := s.replica
 	r.applying.Begin()
 	defer r.applying.End()
-	var snapshot []byte
+	var parts [][]byte
 	s.try(func() error {
-		return r.table.View(func(m *statemachine.Machine) { snapshot = m.Snapshot() })
+		return r.table.View(func(m *statemachine.Machine) { parts = m.SnapshotParts() })
 	})
-	return snapshot, nil
+	return parts, nil
 }
 
 // SaveSnapshot implements sm.IConcurrentStateMachine. It writes the result of PrepareSnapshot to a
 // file, while further entries are applied.
 func (s *stateMachine) SaveSnapshot(prepared any, w io.Writer, _ sm.ISnapshotFileCollection, _ <-chan struct{}) error {
 	ok := s.try(func() error {
-		_, err := w.Write(prepared.([]byte))
-		return err
+		for _, part := range prepared.([][]byte) {
+			if _, err := w.Write(part); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 	if !ok {
 		return sm.ErrSnapshotStopped // Dragonboat discards the file and keeps the log

@@ -26,7 +26,7 @@ import (
 
 // The limits in docs/clients.md.
 const (
-	documentedBytes     = 256 << 20
+	documentedBytes     = 128 << 20
 	documentedConnBytes = 128 << 10
 )
 

@@ -68,15 +68,15 @@ func (l Limits) PerGroup(groups int) statemachine.Limits {
 }
 
 const (
-	// The documented limit of 256 MiB for the traffic of all connections has three parts.
+	// The documented limit of 128 MiB for the traffic of all connections has three parts.
 	//
 	// maxReceivingBytes is for the frames that are arriving, and maxBufferedBytes for the requests
 	// in progress and the unsent responses. They are separate because they need different rules for
 	// which connection to close; see fair.Budget. The rest is for the batches that are being
 	// decoded, each of which can take about 4 MiB.
-	maxReceivingBytes = 48 << 20
-	maxBufferedBytes  = 192 << 20
-	maxDecoding       = 4
+	maxReceivingBytes = 24 << 20
+	maxBufferedBytes  = 96 << 20
+	maxDecoding       = 2
 
 	// connsPerMember is the number of connections that a member may have regardless of
 	// Limits.MaxConnections. It needs one, but those that it has abandoned take seconds to end.

@@ -27,7 +27,7 @@ func (c *faultyConn) exceedSessions() bool {
 // exceed the quota of its name.
 func (c *faultyConn) exceedBytes() bool {
 	const largeKeys = statemachine.MaxClaims - 1
-	const requestBytes = largeKeys * (128 + statemachine.MaxKeyBytes) // at least
+	const requestBytes = largeKeys * (192 + statemachine.MaxKeyBytes) // at least
 	return c.exceedQuota("bytes", clientBytes/2/requestBytes+1, func(a *statemachine.Acquire, prefix string) []statemachine.Command {
 		for i := range largeKeys {
 			key := fmt.Sprintf("%s%0*d", prefix, statemachine.MaxKeyBytes-len(prefix), i)

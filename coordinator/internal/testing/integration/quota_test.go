@@ -80,7 +80,7 @@ func TestQuota_OnlyTheFaultyNameIsRefused(t *testing.T) {
 	})
 
 	runInBubble(t, "minimum holds", func(t *testing.T) {
-		const size = 256 + 128 + len("faulty/0")
+		const size = 192 + 192 + 768 + len("faulty/0")
 		c := newClusterWithLimits(t, member.ClientLimits{MaxBytes: 8 * size})
 		leaveHold := func(client *coordinator.Coordinator, key string) error {
 			lease, err := client.Acquire(harness.Context(t), key, coordinator.WithMinHold(24*time.Hour))
