@@ -162,6 +162,9 @@ var targets = append([]target{
 	allLeasesKept("reconnect"),
 	allLeasesKept("overload-cpu"),
 	{text: "overload-cpu: throughput / peak", value: rate("overload-cpu", clients), by: series{"overload-cpu", clients, suite.PeakRate}, limit: 0.8, atLeast: true},
+	{text: "memory-holds: MiB resident", value: series{"memory-holds", clients, suite.PeakMemory}, limit: 1024},
+	{text: "memory-tenants: MiB resident", value: series{"memory-tenants", clients, suite.PeakMemory}, limit: 1024},
+	{text: "memory-all: MiB resident", value: series{"memory-all", clients, suite.PeakMemory}, limit: 1024},
 
 	// The advice of "Choosing Groups and Replicas" in docs/operations.md
 	{text: "hold-16: throughput, default / 1 group", value: rate("hold-16", palisade), by: rate("hold-16", "groups-1"), limit: 0.9, atLeast: true},

@@ -61,12 +61,11 @@ var floodShapes = map[Flood]floodShape{
 	FloodConnections: {clients: 200, goroutines: 1},
 	FloodLists:       {clients: 30, goroutines: 20, leases: 300},
 	FloodAttaches:    {clients: 20, leases: 2500},
-	FloodUnread:      {clients: 100, goroutines: 4},
 }
 
 const (
-	// HotKey is the key that all reads and watches name.
-	HotKey = "flood/hot"
+	// hotKey is the key that all reads and watches name.
+	hotKey = "flood/hot"
 	// heldPrefix is the prefix of the leases that the clients keep.
 	heldPrefix = "flood/held/"
 
@@ -129,7 +128,7 @@ func (s *floodService) Start(cfg FloodConfig, _ *process.Empty) error {
 	}
 	if cfg.Kind == FloodWatches {
 		writer := s.clients[0]
-		s.repeat(ctx, func() error { return writer.Pair(ctx, HotKey) })
+		s.repeat(ctx, func() error { return writer.Pair(ctx, hotKey) })
 	}
 	return nil
 }
@@ -139,12 +138,12 @@ func (s *floodService) operation(ctx context.Context, kind Flood, c floodClient,
 	switch kind {
 	case FloodAcquires:
 		return func() error { return c.Pair(ctx, ownKey) }
-	case FloodReads, FloodUnread:
-		return func() error { return c.Read(ctx, HotKey) }
+	case FloodReads:
+		return func() error { return c.Read(ctx, hotKey) }
 	case FloodLists:
 		return func() error { return c.(floodHolder).List(ctx, heldPrefix+"0/") }
 	default:
-		return func() error { return c.Watch(ctx, HotKey, func() { s.completed.Add(1) }) }
+		return func() error { return c.Watch(ctx, hotKey, func() { s.completed.Add(1) }) }
 	}
 }
 
@@ -161,11 +160,11 @@ func (s *floodService) reattach(ctx context.Context) error {
 	}
 	// The caller counts one operation, which is that of the remaining client.
 	for _, client := range s.clients[1:] {
-		if client.Read(ctx, HotKey) == nil {
+		if client.Read(ctx, hotKey) == nil {
 			s.completed.Add(1)
 		}
 	}
-	return errors.Join(err, s.clients[0].Read(ctx, HotKey))
+	return errors.Join(err, s.clients[0].Read(ctx, hotKey))
 }
 
 func connectAndRead(ctx context.Context, dial floodDialer, cfg FloodConfig, n int) error {
@@ -173,7 +172,7 @@ func connectAndRead(ctx context.Context, dial floodDialer, cfg FloodConfig, n in
 	if err != nil {
 		return err
 	}
-	err = client.Read(ctx, HotKey)
+	err = client.Read(ctx, hotKey)
 	return errors.Join(err, client.Close())
 }
 
@@ -233,25 +232,7 @@ func startFlood(ctx context.Context, dir string, cfg FloodConfig) (Flooder, erro
 	if err := proc.Call(ctx, "Start", cfg, &process.Empty{}); err != nil {
 		return nil, errors.Join(err, proc.Kill())
 	}
-	if cfg.Kind == FloodUnread {
-		go stall(proc)
-	}
 	return flooder{proc}, nil
-}
-
-// stall keeps a process stopped until it exits, except for the time that it needs to reconnect and send more requests.
-func stall(proc *process.Process) {
-	const running, stopped = time.Second, 9 * time.Second
-	for {
-		select {
-		case <-proc.Exited():
-			return
-		case <-time.After(running):
-		}
-		_ = syscall.Kill(proc.PID(), syscall.SIGSTOP) // it may have exited meanwhile
-		time.Sleep(stopped)
-		_ = syscall.Kill(proc.PID(), syscall.SIGCONT)
-	}
 }
 
 func (f flooder) Stop(ctx context.Context) (FloodResult, error) {

@@ -20,14 +20,9 @@ const (
 func tenantName(tenant int) string { return fmt.Sprint("tenant-", tenant) }
 
 // ConnectTenant implements MultiTenant.
-func (c *palisadeClientCluster) ConnectTenant(ctx context.Context, tenant int) (*coordinator.Coordinator, error) {
+func (c *palisadeClientCluster) ConnectTenant(ctx context.Context, tenant, seed int) (*coordinator.Coordinator, error) {
 	tls := tlsFiles(c.members.certs, transport.Identity{Client: tenantName(tenant)})
-	return connectPalisade(ctx, c.members.seeds(), tls, time.Minute)
-}
-
-// Tags implements Tagger.
-func (c *palisadeClientCluster) Tags(ctx context.Context) ([]string, error) {
-	return c.members.Tags(ctx)
+	return connectPalisade(ctx, c.members.ports.Address(seed), tls, time.Minute)
 }
 
 // clientTLS returns the credentials of every client but those of a flood.

@@ -2,6 +2,7 @@ package driver
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"github.com/palisade-go/palisade/bench/loadgen"
@@ -19,7 +20,6 @@ const (
 	FloodConnections Flood = "connections"
 	FloodLists       Flood = "lists"
 	FloodAttaches    Flood = "attaches"
-	FloodUnread      Flood = "unread" // reads of HotKey, by a process that is stopped most of the time
 )
 
 // Sharer is a Cluster that supports the noisy workloads, in which two services share it.
@@ -36,11 +36,12 @@ const Tenants = 12
 
 // MultiTenant is a Cluster that supports the memory workloads.
 type MultiTenant interface {
-	Sharer
 	LeaderKiller
-	Tagger
-	// ConnectTenant returns a new client of a tenant, which is less than Tenants.
-	ConnectTenant(ctx context.Context, tenant int) (*coordinator.Coordinator, error)
+	// ConnectTenant returns a new client of a tenant, which is less than Tenants. seed is the index of a member.
+	ConnectTenant(ctx context.Context, tenant, seed int) (*coordinator.Coordinator, error)
+	// Occupy takes nearly all connections, sessions and watches of a member, and returns the number of connections.
+	// Until ctx ends, it keeps them, and fills the member's buffers with reads of key. It adds its goroutines to running.
+	Occupy(ctx context.Context, member int, key string, running *sync.WaitGroup) (connections int, err error)
 }
 
 // Flooder is a process that floods a cluster.

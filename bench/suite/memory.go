@@ -5,8 +5,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
-	"math/bits"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -14,12 +12,12 @@ import (
 
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 // The metrics of the memory workloads.
 var (
+	Connections  = Metric{"connections", "", true}
 	MinimumHolds = Metric{"minimum holds", "", true}
 	MemoryFull   = Metric{"largest RSS when the quotas are full", "MiB", false}
 )
@@ -29,6 +27,8 @@ const (
 	memoryWorkers = 256
 	// churnRequests is how many requests of 1 KiB make every replica save a snapshot and truncate its log.
 	churnRequests = 100_000
+	// sharedKey is the key of the first holds, so that a read of it has a large result.
+	sharedKey = "memory/shared"
 )
 
 // memoryWorkloads returns the workloads in which clients use as much of the members' memory as the default limits allow.
@@ -44,8 +44,8 @@ func memoryWorkloads() []Workload {
 type memoryRun struct {
 	trial   Trial
 	cluster driver.MultiTenant
-	clients []*coordinator.Coordinator // the first ones are indexed by tenant
-	watches sync.WaitGroup
+	leader  int                        // at the start; all clients connect to it
+	clients []*coordinator.Coordinator // indexed by tenant
 	holds   atomic.Int64
 	values  Values
 }
@@ -60,20 +60,26 @@ func withFullQuotas(name, description string, tenants int, allLimits bool) Workl
 		TLS:         true,
 		Exclusive:   true,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			r := &memoryRun{trial: t, cluster: t.Cluster.(driver.MultiTenant), values: Values{}}
+			cluster := t.Cluster.(driver.MultiTenant)
+			leader, err := cluster.Leader(ctx, sharedKey)
+			if err != nil {
+				return nil, err
+			}
+			r := &memoryRun{trial: t, cluster: cluster, leader: leader, values: Values{}}
 			defer r.close()
 			if err := r.fill(ctx, tenants); err != nil {
 				return nil, err
 			}
 			if allLimits {
-				flooder, err := r.cluster.StartFlood(ctx, driver.FloodUnread)
+				var running sync.WaitGroup
+				defer running.Wait()
+				ctx, cancel := context.WithCancel(ctx)
+				defer cancel()
+				connections, err := cluster.Occupy(ctx, leader, sharedKey, &running)
 				if err != nil {
 					return nil, err
 				}
-				defer func() { _, _ = flooder.Stop(ctx) }() // the members have closed its connections
-				if err := r.connectAll(ctx); err != nil {
-					return nil, err
-				}
+				r.values.set(Connections, float64(connections))
 			}
 			return r.values, r.churn(ctx)
 		},
@@ -81,8 +87,7 @@ func withFullQuotas(name, description string, tenants int, allLimits bool) Workl
 }
 
 func (r *memoryRun) close() {
-	concurrently(len(r.clients), func(i int) { _ = r.clients[i].Close() }) // the members may have refused it
-	r.watches.Wait()
+	concurrently(len(r.clients), func(i int) { _ = r.clients[i].Close() })
 }
 
 // hold leaves a minimum hold on key. Its metadata is random, so that the log cannot compress it.
@@ -101,14 +106,13 @@ func (r *memoryRun) hold(ctx context.Context, tenant int, key string) error {
 }
 
 // holdUntilRefused takes minimum holds until about the given number of requests have exceeded the quota.
-// The first holds share one key, which makes the responses of driver.FloodUnread large.
 func (r *memoryRun) holdUntilRefused(ctx context.Context, tenant, refusals int) error {
 	errs := make([]error, memoryWorkers)
 	concurrently(memoryWorkers, func(i int) {
 		for left := refusals / memoryWorkers; left > 0 && errs[i] == nil; {
 			key := rand.Text()
 			if r.holds.Load() < statemachine.MaxListedHolders {
-				key = driver.HotKey
+				key = sharedKey
 			}
 			if err := r.hold(ctx, tenant, key); errors.Is(err, coordinator.ErrQueueFull) {
 				left--
@@ -124,7 +128,7 @@ func (r *memoryRun) holdUntilRefused(ctx context.Context, tenant, refusals int) 
 func (r *memoryRun) fill(ctx context.Context, tenants int) error {
 	const refusals = 16 * memoryWorkers // the groups do not become full together
 	for tenant := range tenants {
-		client, err := r.cluster.ConnectTenant(ctx, tenant)
+		client, err := r.cluster.ConnectTenant(ctx, tenant, r.leader)
 		if err != nil {
 			return err
 		}
@@ -137,46 +141,10 @@ func (r *memoryRun) fill(ctx context.Context, tenants int) error {
 	return r.values.setPeakMemory(MemoryFull, r.trial.Cluster)
 }
 
-// connectAll adds twice Trial.Holders clients, each with a session in every group and its part of all watches.
-func (r *memoryRun) connectAll(ctx context.Context) error {
-	count := 2 * r.trial.Holders
-	tags, err := r.cluster.Tags(ctx)
-	if err != nil {
-		return err
-	}
-	starting := make(chan struct{}, 8*maxStarting)
-	for i := range count {
-		// Each tenant has half as many as the previous one, like its quota.
-		tenant := min(bits.Len(uint(count/(count-i))), driver.Tenants) - 1
-		starting <- struct{}{}
-		client, err := r.cluster.ConnectTenant(ctx, tenant)
-		if err != nil {
-			return err
-		}
-		r.clients = append(r.clients, client)
-		r.watches.Go(func() {
-			for _, tag := range tags {
-				_, _ = client.TryAcquire(ctx, tag+rand.Text()) // exceeds the quota, but opens a session
-			}
-			<-starting
-			concurrently(member.DefaultMaxClientWatches/member.DefaultMaxClientConnections, func(n int) {
-				for range client.Watch(ctx, fmt.Sprint("memory/", i, "/", n)) {
-					continue // until the watch is refused or the client closes
-				}
-			})
-		})
-	}
-	return nil
-}
-
 // churn fills the log while a follower is down. After its restart, the follower loads its own
 // snapshots, and then replaces them with the leader's.
 func (r *memoryRun) churn(ctx context.Context) error {
-	leader, err := r.cluster.Leader(ctx, driver.HotKey)
-	if err != nil {
-		return err
-	}
-	follower := (leader + 1) % driver.Members
+	follower := (r.leader + 1) % driver.Members
 	return errors.Join(
 		r.values.setPeakMemory(PeakMemory, r.trial.Cluster),
 		r.cluster.Kill(follower),

@@ -218,7 +218,7 @@ var Metrics = []Metric{
 	ToNextGrant, ToNextGrantByTTL, LongestPause, FailedPairs, LogUse, CPU,
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, Rebuild, LeasesKept,
 	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient, Memory, CPUByClients, MemoryByClients, GrowthByClients,
-	Syncs, Allocation, PeakRate, MinimumHolds, MemoryFull, MemoryBefore, PeakMemory,
+	Syncs, Allocation, PeakRate, MinimumHolds, Connections, MemoryFull, MemoryBefore, PeakMemory,
 	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,
 	LeasesLost, NewClient, FloodCompleted, FloodFailed,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99,
