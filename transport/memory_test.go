@@ -84,3 +84,20 @@ func TestStream_ReceiveCallsMeter(t *testing.T) {
 		require.Equal(t, []int{64, 64, 64 + 128, 128, 128 + 200, 200}, kibibytes)
 	})
 }
+
+// crypto/tls returns at most one record from each read.
+func TestStream_ClientSendsSmallRecords(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		const frameBytes, recordBytes = 1 << 20, 4 << 10
+		reads := make(chan uint64, 1)
+		n.listener(func(r *transport.Request) {
+			defer close(reads)
+			if stream, err := r.Accept(nil); err == nil {
+				_, _ = stream.Receive(frameBytes, nil)
+				reads <- stream.Reads()
+			}
+		})
+		require.NoError(t, n.endpoint(attackerAddress, clientID).mustDial(t, listenerAddress).Send(make([]byte, frameBytes)))
+		require.GreaterOrEqual(t, <-reads, uint64(frameBytes/recordBytes))
+	})
+}

@@ -28,6 +28,10 @@ const (
 
 	// writeBytes is the most data in one write, so that a large frame on a slow link shows progress.
 	writeBytes = 64 << 10
+	// clientWriteBytes replaces writeBytes for a client, and so limits its TLS records. crypto/tls keeps a buffer
+	// of over twice the largest record that a connection has received. After one large frame from each of
+	// 8,000 clients, those buffers would take 300 MiB of a member's heap.
+	clientWriteBytes = 4 << 10
 	// copyBytes is the part of a frame that is copied, to be written together with its header. A
 	// stream holds the copy for as long as its peer does not read.
 	copyBytes = 4 << 10
@@ -165,6 +169,10 @@ func (s *Stream) writeFrame(t frameType, payload []byte) error {
 	first := min(len(payload), copyBytes-headerBytes)
 	next := append(appendHeader(buffer[:0], t, payload), payload[:first]...)
 	rest := payload[first:]
+	limit := writeBytes
+	if s.endpoint.self.Client != "" {
+		limit = clientWriteBytes
+	}
 	for len(next) > 0 {
 		s.writing.begin()
 		_, err := s.conn.Write(next)
@@ -172,7 +180,7 @@ func (s *Stream) writeFrame(t frameType, payload []byte) error {
 		if err != nil {
 			return err
 		}
-		next = rest[:min(len(rest), writeBytes)]
+		next = rest[:min(len(rest), limit)]
 		rest = rest[len(next):]
 	}
 	return nil
