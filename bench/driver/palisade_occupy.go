@@ -75,7 +75,7 @@ func sendRequests(ctx context.Context, e *transport.Endpoint, address string, re
 	return stream, err
 }
 
-// occupyConnection opens a connection with the largest TLS buffers, a session in every group and more
+// occupyConnection opens a connection that has sent a large frame, and has a session in every group and more
 // than its part of the watches. It fails if the member has not understood the requests.
 func occupyConnection(ctx context.Context, e *transport.Endpoint, address string) error {
 	const watches = 2 * member.DefaultMaxClientWatches / member.DefaultMaxClientConnections

@@ -29,7 +29,7 @@ const (
 	DefaultMaxClientConnections = 8192
 	DefaultMaxClientSessions    = 8192
 	DefaultMaxClientBytes       = 64 << 20
-	DefaultMaxClientWatches     = 16384
+	DefaultMaxClientWatches     = 8192
 )
 
 // Storage says whether a data directory outlives its process; see Config.Storage.
@@ -211,6 +211,11 @@ type Config struct {
 
 // ClientLimits protects members from their clients. Use the same values on all
 // members. Zero fields select the defaults.
+//
+// At its limits, a member needs about 200 MiB, plus 2.5 times MaxBytes, 56 KiB for each connection and
+// 10 KiB for each watch. That is about 900 MiB with the defaults. Set GOMEMLIMIT to the sum plus what the
+// application needs, or the garbage collector can let the process grow to twice as much. See "Memory"
+// in docs/clients.md.
 type ClientLimits struct {
 	// MaxConnections limits the client connections of this member. Each client makes
 	// at most one to each member. Clients of one tenant can together use at most half of the
@@ -237,15 +242,15 @@ type ClientLimits struct {
 	// The minimum holds, lock-delays and detached locks that members leave have a separate limit of the same
 	// size, which members share by the same rule.
 	//
-	// A request counts as 256 bytes, plus 128 per key, plus the length of its keys,
-	// ID and metadata. One that outlasts its lease takes about twice as much memory.
-	// The default is 1 GiB.
+	// A request counts as 192 bytes, plus 192 per key, plus the length of its keys,
+	// ID and metadata. It counts as 768 bytes more if it has a max hold, minimum hold or lock-delay, or is
+	// detached. The default is 64 MiB, which allows one tenant about 80,000 leases with short keys.
 	MaxBytes int
 
-	// MaxWatches limits the watches of clients on this member. Each takes about 8 KiB. Clients
+	// MaxWatches limits the watches of clients on this member. Each takes about 10 KiB. Clients
 	// of one tenant can together use at most half of the capacity that other tenants are not
 	// using, and a sixteenth always remains for admins. A further Watch ends with ErrQueueFull.
-	// The default is 32,768.
+	// The default is 8,192, which allows 4,096 watches of one tenant.
 	MaxWatches int
 }
 

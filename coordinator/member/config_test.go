@@ -24,7 +24,7 @@ func TestConfig_Defaults(t *testing.T) {
 	require.Equal(t, time.Minute, c.MaxTTL)
 	require.Equal(t, 4, c.Groups)
 	require.Equal(t, ":7400", c.Listen)
-	require.Equal(t, ClientLimits{MaxConnections: 8192, MaxSessions: 8192, MaxBytes: 64 << 20, MaxWatches: 16384}, c.ClientLimits)
+	require.Equal(t, ClientLimits{MaxConnections: 8192, MaxSessions: 8192, MaxBytes: 64 << 20, MaxWatches: 8192}, c.ClientLimits)
 
 	loopback := Config{Seeds: threeSeeds(), Advertise: "127.0.0.1:7400"}.withDefaults()
 	require.Equal(t, "127.0.0.1:7400", loopback.Listen)

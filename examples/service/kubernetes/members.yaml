@@ -59,6 +59,9 @@ spec:
               value: ephemeral
             - name: PALISADE_SEEDS
               value: ledger:7400
+            # For the default client limits; see "Memory" in docs/clients.md. Add what your application needs.
+            - name: GOMEMLIMIT
+              value: 900MiB
           ports:
             - name: palisade
               containerPort: 7400
@@ -87,7 +90,7 @@ spec:
               memory: 512Mi
             # No CPU limit: throttling delays renewals and elections.
             limits:
-              memory: 2Gi # clients may use up to 1 GiB; see PALISADE_MAX_CLIENT_BYTES
+              memory: 2Gi # above GOMEMLIMIT, which is a soft limit and excludes socket buffers
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
