@@ -15,9 +15,8 @@ import (
 	sm "github.com/palisade-go/palisade/statemachine"
 )
 
-// The figures in docs/clients.md.
 const (
-	heapPerCountedByte = 1.7
+	heapPerCountedByte = 1.7 // as in docs/clients.md
 	heapPerSession     = 2 << 10
 )
 

@@ -215,6 +215,7 @@ func TestConn_StaysOpenWithoutQuorum(t *testing.T) {
 // Proposals are dropped, and other requests end the connection.
 func TestConn_QueueIsBounded(t *testing.T) {
 	run(t, func(f *fixture) {
+		f.network.SetBuffer(protocol.MaxBatchBytes / 2) // so that no proposal leaves the queue
 		var proposals atomic.Int32
 		resume := make(chan struct{})
 		conn := f.mute(func(stream *transport.Stream) {
@@ -227,19 +228,16 @@ func TestConn_QueueIsBounded(t *testing.T) {
 			}
 		})
 		batch := make([]byte, protocol.MaxBatchBytes)
-		// The first proposal leaves the queue for the socket's buffer, at a time that the scheduler picks.
-		conn.Propose(1, batch, 0, nil)
-		synctest.Wait()
 		for range 1000 {
 			conn.Propose(1, batch, 0, nil)
 		}
 		close(resume)
 		synctest.Wait()
 		f.must(conn.Err())
-		f.equal("proposals in the buffer and within 16 MiB", proposals.Load(), int32(1+63))
+		f.equal("proposals within 16 MiB", proposals.Load(), int32(63))
 		conn.Propose(1, batch, 0, nil)
 		synctest.Wait()
-		f.equal("proposals", proposals.Load(), int32(1+63+1))
+		f.equal("proposals", proposals.Load(), int32(63+1))
 	})
 	run(t, func(f *fixture) {
 		conn := f.mute(func(*transport.Stream) { <-f.Context().Done() })
