@@ -42,12 +42,13 @@ func memoryWorkloads() []Workload {
 
 // memoryRun holds the state of a memory workload.
 type memoryRun struct {
-	trial   Trial
-	cluster driver.MultiTenant
-	leader  int                        // at the start; all clients connect to it
-	clients []*coordinator.Coordinator // indexed by tenant
-	holds   atomic.Int64
-	values  Values
+	trial    Trial
+	cluster  driver.MultiTenant
+	leader   int                        // at the start; all clients connect to it
+	clients  []*coordinator.Coordinator // indexed by tenant
+	requests atomic.Int64
+	holds    atomic.Int64
+	values   Values
 }
 
 // withFullQuotas returns a workload that measures the members' peak memory while they fill up, save
@@ -111,7 +112,7 @@ func (r *memoryRun) holdUntilRefused(ctx context.Context, tenant, refusals int) 
 	concurrently(memoryWorkers, func(i int) {
 		for left := refusals / memoryWorkers; left > 0 && errs[i] == nil; {
 			key := rand.Text()
-			if r.holds.Load() < statemachine.MaxListedHolders {
+			if r.requests.Add(1) <= statemachine.MaxListedHolders {
 				key = sharedKey
 			}
 			if err := r.hold(ctx, tenant, key); errors.Is(err, coordinator.ErrQueueFull) {
