@@ -124,6 +124,13 @@ type Stopper interface {
 	Stop(member int) error
 }
 
+// Replacer is a Cluster whose members can hand over to new processes.
+type Replacer interface {
+	// Replace starts a spare, and shuts a member down once that has replaced it. The member cannot be
+	// restarted or replaced afterwards.
+	Replace(ctx context.Context, member int) error
+}
+
 // Tagger is a Cluster whose keys can be assigned to groups.
 type Tagger interface {
 	// Tags returns a key prefix for each group. The prefixes have the same length.

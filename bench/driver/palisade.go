@@ -28,6 +28,7 @@ type palisadeCluster struct {
 	groups  int
 	certs   string
 	ports   *process.Ports
+	vacant  string // a reserved address at which no node listens
 	nodes   []*process.Process
 	clients []*process.Process // see Config.ClientProcesses
 
@@ -112,11 +113,12 @@ func openPalisade(ctx context.Context, s Config) (*palisadeCluster, error) {
 	if s.Delay > 0 {
 		count += members
 	}
-	ports, err := process.ReservePorts(count)
+	ports, err := process.ReservePorts(count + 1)
 	if err != nil {
 		return nil, err
 	}
 	c := &palisadeCluster{spawn: spawner(s.Program), dir: s.Dir, groups: s.Groups, ports: ports, nodes: make([]*process.Process, members)}
+	c.vacant = ports.Address(count)
 	c.logBandwidth, c.syncTime = s.LogBandwidth, s.SyncTime
 	if s.ClientProcesses > 0 {
 		c.maxClientBytes = 1 << 30 // for a million leases of one tenant
@@ -257,6 +259,29 @@ func (c *palisadeCluster) RestartMember(ctx context.Context, i int) error {
 		return err
 	}
 	return c.waitReady(ctx, i, &ReadyReply{})
+}
+
+// Replace implements Replacer. The next spare gets the member's address, so most seeds remain valid.
+func (c *palisadeCluster) Replace(ctx context.Context, i int) error {
+	successor := len(c.nodes) + i
+	spare, err := c.spawn(c.dir, nodeName(successor), palisadeRole)
+	if err != nil {
+		return err
+	}
+	old := c.nodes[i]
+	c.nodes[i] = spare
+	err = spare.Call(ctx, "Open", c.openArgs(successor, c.vacant), &process.Empty{})
+	if err == nil {
+		err = spare.Call(ctx, "WaitSpare", process.Empty{}, &process.Empty{})
+	}
+	if err == nil {
+		err = old.Call(ctx, "Shutdown", process.Empty{}, &process.Empty{})
+	}
+	if err == nil {
+		err = spare.Call(ctx, "CheckMember", process.Empty{}, &process.Empty{})
+	}
+	c.vacant = c.ports.Address(i)
+	return errors.Join(err, old.Stop(syscall.SIGTERM))
 }
 
 // Hold implements HolderStarter.

@@ -27,7 +27,7 @@ func (PalisadeClients) Open(ctx context.Context, s Config) (Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &palisadeClientCluster{Stopper: members, Counter: members, members: members}
+	c := &palisadeClientCluster{Stopper: members, Replacer: members, Counter: members, members: members}
 	for range Members {
 		client, err := connectPalisade(ctx, members.seeds(), members.clientTLS(), TTL)
 		if err == nil {
@@ -45,6 +45,7 @@ func (PalisadeClients) Open(ctx context.Context, s Config) (Cluster, error) {
 // palisadeClientCluster does not embed palisadeCluster, whose capacity workloads run on members.
 type palisadeClientCluster struct {
 	Stopper
+	Replacer
 	Counter
 	members *palisadeCluster
 	clients []*coordinator.Coordinator

@@ -141,6 +141,26 @@ func (n *palisadeNode) WaitReady(_ process.Empty, reply *ReadyReply) error {
 	}
 }
 
+// WaitSpare waits until a new spare is ready.
+func (n *palisadeNode) WaitSpare(_ process.Empty, _ *process.Empty) error {
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+	return n.node.WaitReady(ctx)
+}
+
+// Shutdown hands over to a spare, and stops the node.
+func (n *palisadeNode) Shutdown(_ process.Empty, _ *process.Empty) error {
+	return n.node.Shutdown(context.Background())
+}
+
+// CheckMember returns an error unless a former spare has a replica of a group.
+func (n *palisadeNode) CheckMember(_ process.Empty, _ *process.Empty) error {
+	if !slices.ContainsFunc(n.node.Status().Groups, func(g coordinator.GroupStatus) bool { return g.Hosted }) {
+		return errors.New("the member has stopped without a handover")
+	}
+	return nil
+}
+
 // Leader reports the leader of the key's group, or 0 if it is unknown.
 func (n *palisadeNode) Leader(key string, leader *number) error {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)

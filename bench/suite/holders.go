@@ -32,7 +32,7 @@ const (
 func holderWorkloads() []Workload {
 	const (
 		cost     = "cost of clients that hold one lease each"
-		faults   = "leases that 4,000 clients keep through a leader's crash and a rolling restart"
+		faults   = "leases that 4,000 clients keep through a leader's crash and a rolling update"
 		overload = "500 clients hold one lease each, and request twice the peak rate"
 		sets     = "500 clients hold one lease each, and request keys in two groups at four times the peak rate"
 	)
@@ -176,7 +176,8 @@ func (v Values) setPeakMemory(m Metric, c driver.Cluster) error {
 }
 
 // restartMembers kills the leader and keeps it down for Trial.Idle, and then restarts each member in
-// turn. At the end it waits as long again, so that a lease that is no longer renewed can end.
+// turn. If the system has handovers, a spare replaces each member instead.
+// At the end it waits as long again, so that a lease that is no longer renewed can end.
 func (h *holders) restartMembers(ctx context.Context) error {
 	c := h.cluster
 	leader, err := c.Leader(ctx, "holders/0")
@@ -184,8 +185,14 @@ func (h *holders) restartMembers(ctx context.Context) error {
 		return err
 	}
 	err = errors.Join(sleep(ctx, h.trial.Settle), c.Kill(leader), sleep(ctx, h.trial.Idle), c.RestartMember(ctx, leader))
+	update := func(ctx context.Context, member int) error {
+		return errors.Join(c.Stop(member), c.RestartMember(ctx, member))
+	}
+	if r, ok := c.(driver.Replacer); ok {
+		update = r.Replace
+	}
 	for member := 0; member < driver.Members && err == nil; member++ {
-		err = errors.Join(sleep(ctx, h.trial.Settle), c.Stop(member), c.RestartMember(ctx, member))
+		err = errors.Join(sleep(ctx, h.trial.Settle), update(ctx, member))
 	}
 	return errors.Join(err, sleep(ctx, h.trial.Idle))
 }
