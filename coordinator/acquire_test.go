@@ -109,7 +109,7 @@ func TestAcquire_ContextErrors(t *testing.T) {
 		wait := coordinator.WithWaitTimeout(2 * locktest.ElectionTimeout)
 		holder := c.Node(2).Acquire(t, "key", coordinator.WithMetadata("a secret"))
 		id := coordinator.WithRequestID("id")
-		// A client's first request makes it switch to the leader. If the switch overlaps a
+		// A client's requests make it switch to the leader. If the switch overlaps a
 		// request, the error omits the holder; see TestAcquire_TimeoutAfterMemberSwitch.
 		harness.Release(t, n.Acquire(t, "{key}first"))
 		waitPreferredMember(t, c, n, "key")

@@ -91,7 +91,7 @@ func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *gr
 		sessionClosed: make(chan struct{}),
 		session: session.New(session.Config{
 			Owner:       route.Owner(),
-			OpenAtStart: c.host != nil && route.Active(),
+			OpenAtStart: c.host != nil,
 			Wall:        func() int64 { return c.env.Wall().UnixNano() },
 			Nonce:       newNonce,
 			Attempt:     cluster.ElectionTimeout,
@@ -197,6 +197,10 @@ func (g *group) run() {
 			g.step((*session.Session).Flush, now)
 		}
 		g.updateFlow(now)
+		// A queued request counts as waiting, although it has no proposal in flight. Suppose that its
+		// member freezes, and another leader grants it the key. This process would notice only at its
+		// next renewal, and all later waiters for the key would be delayed as long.
+		g.route.SetWaiting(len(g.calls) > 0, g.session.Proposing())
 		if now >= g.persistentAt {
 			g.persistentAt = never
 			g.persistent = true
@@ -301,12 +305,6 @@ func (g *group) step(in input, now clock.Instant) {
 	}
 	for _, e := range effects {
 		g.handleEffect(e, now)
-	}
-	// A queued request counts as waiting, although it has no proposal in flight. Suppose that its
-	// member freezes, and another leader grants it the key. This process would notice only at its
-	// next renewal, and all later waiters for the key would be delayed as long.
-	if !g.session.Proposing() && len(g.calls) == 0 {
-		g.route.EndWaiting()
 	}
 }
 

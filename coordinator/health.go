@@ -66,7 +66,7 @@ func (c *Coordinator) checkStorage() error {
 		return nil
 	}
 	for _, g := range c.view().knownGroups() {
-		if g.route.Active() && !g.route.Status().Ready {
+		if !g.route.Status().Ready {
 			return fmt.Errorf("%w; restart this process, because group %d has no quorum without it", err, g.id)
 		}
 	}

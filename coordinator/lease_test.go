@@ -165,8 +165,8 @@ func TestLease_MaxHold(t *testing.T) {
 			c.WaitIdle(t)
 		})
 		step(t, "enforced by the leader", func() {
-			lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
 			waitPreferredMember(t, c, n, "key") // a switch could replace the event that has the reason
+			lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
 			next := c.Node(3).StartAcquire(t, "key")
 			c.Node(3).WaitQueueLen(t, "key", 1)
 			proposed := c.Stats().ExpiriesProposed

@@ -85,10 +85,11 @@ func processOf(n *harness.Node) coordinator.Process {
 // or a client uses the leader.
 func waitPreferredMember(t testing.TB, c *harness.Cluster, n *harness.Node, key string) {
 	t.Helper()
-	c.WaitFor(t, func() bool {
-		via := int(n.GroupStatus(key).Via)
-		return via == n.ID() || n.IsClient() && via == c.Leader(key)
-	})
+	if n.IsClient() {
+		n.UseLeader(t, key)
+		return
+	}
+	c.WaitFor(t, func() bool { return int(n.GroupStatus(key).Via) == n.ID() })
 }
 
 // isolateFor cuts n off from all other nodes for d.

@@ -275,7 +275,6 @@ func TestObserver_LossReasons(t *testing.T) {
 		}},
 		{coordinator.LossExpired, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
 			require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
-			waitPreferredMember(t, c, n, "key") // a switch could skip the expiry event
 			next := c.Node(2).StartAcquire(t, "key")
 			pauseUntil(t, n, next.Done())
 		}},

@@ -86,13 +86,8 @@ func (c *Coordinator) lacksQuorum() bool {
 	if c.host == nil {
 		return false
 	}
-	statuses := c.host.Membership().Groups
-	for i, g := range v.groups {
-		// A route is checked only while it is active. For any other group, count the running voters.
-		if g.route.Active() && !g.route.Status().Ready {
-			return true
-		}
-		if !g.route.Active() && i < len(statuses) && !statuses[i].HasQuorum() {
+	for _, g := range v.groups {
+		if !g.route.Status().Ready {
 			return true
 		}
 	}

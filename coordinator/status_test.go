@@ -44,7 +44,6 @@ func TestStatus(t *testing.T) {
 			waiter := n.StartAcquire(t, "key")
 			n.WaitQueueLen(t, "key", 1)
 			require.NoError(t, c.WaitEqualDumps(ctx))
-			waitPreferredMember(t, c, n, "key")
 			c.WaitFor(t, func() bool { return n.GroupStatus("key").Leader == 2 })
 			s := co.Status()
 			require.Equal(t, 2, s.Requests)

@@ -43,8 +43,6 @@ type Env struct {
 	// DisableLeaderBalancing stops the node from balancing leaders and from detecting that
 	// it is slow. It still steps down when it closes or is low on disk space.
 	DisableLeaderBalancing bool
-	// Crowded makes a member tell its clients that it is crowded, however few they are.
-	Crowded bool
 	// Gauge returns the free bytes on the file system that holds dir.
 	Gauge func(dir string) (uint64, error)
 	// FileSystems replaces a member's file systems. It must be nil or a host.FileSystems. That

@@ -58,7 +58,6 @@ type Welcome struct {
 	Denied bool `cbor:"3,keyasint,omitzero"`
 	// OverQuota is set in addition to Error if the reason is the limit on connections.
 	OverQuota bool `cbor:"4,keyasint,omitzero"`
-	Crowded   bool `cbor:"5,keyasint,omitzero"` // see Response
 	// Outage is set if Error is a protocol.OutageError.
 	Outage bool `cbor:"7,keyasint,omitzero"`
 }
@@ -160,8 +159,6 @@ type Response struct {
 	Admin  *protocol.AdminResult `cbor:"13,keyasint,omitzero"`
 	// OverQuota is set with Error if a quota refuses the request, so that a retry is pointless.
 	OverQuota bool `cbor:"14,keyasint,omitzero"`
-	// Crowded asks a client to avoid dials, because the member has many connections; see package router.
-	Crowded bool `cbor:"15,keyasint,omitzero"`
 }
 
 // Event encodes a statemachine.Event. Exactly one field is set.

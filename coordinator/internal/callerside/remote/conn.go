@@ -47,7 +47,6 @@ type Conn struct {
 	ctx      context.Context // canceled by Close
 	cancel   context.CancelCauseFunc
 	lowDisk  atomic.Bool
-	crowded  atomic.Bool
 	expiring atomic.Bool
 
 	queue       *wait.Queue[wire.Request]
@@ -118,7 +117,6 @@ func Dial(ctx context.Context, endpoint *transport.Endpoint, address string, sec
 
 		nextPageBy: map[statemachine.GroupID]time.Time{},
 	}
-	c.crowded.Store(w.Crowded)
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	return c, nil
 }
@@ -230,9 +228,6 @@ func (c *Conn) Accepting() error {
 	}
 	return nil
 }
-
-// Crowded returns wire.Response.Crowded of the last response.
-func (c *Conn) Crowded() bool { return c.crowded.Load() }
 
 // Query implements protocol.Member.
 func (c *Conn) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (protocol.Result, error) {
@@ -397,7 +392,6 @@ func (rr *responseReader) handle(r *wire.Response) error {
 		return fmt.Errorf("%w: got response %d, want %d", wire.ErrProtocol, r.Seq, rr.seq)
 	}
 	c.lowDisk.Store(r.LowDisk)
-	c.crowded.Store(r.Crowded)
 	switch {
 	case r.Group > statemachine.GroupID(c.Cluster.Groups):
 		return fmt.Errorf("%w: unknown group %d", wire.ErrProtocol, r.Group)

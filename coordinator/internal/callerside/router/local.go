@@ -56,9 +56,7 @@ func (r *Router) setLocal(local protocol.Local) (ok bool) {
 	if m == nil || m.replicas != local.Replicas {
 		m = r.newLocalMember(local)
 		r.local.Store(m)
-		for _, rt := range r.routes {
-			wait.Notify(rt.preferenceChanged)
-		}
+		r.changed.Broadcast() // the routes may prefer it
 	}
 	if !r.Connected() {
 		r.initLocked(local.Cluster, target{m, r.cfg.Process.Node})

@@ -110,6 +110,7 @@ func TestRoute_LeavesChangingReplicaAtOnce(t *testing.T) {
 		f.place(nodes{2}, 1, 3)
 		equal(f, "member", f.serving(), 2)
 		equal(f, "resends", f.sinks[0].resends.Load(), resends+1)
+		sleep(maxDeferral * election) // the idle routes follow
 		f.wantQuiet()
 
 		f.place(nodes{1, 2, 3})
@@ -190,7 +191,7 @@ func TestRoute_ReportsLeaderOfMemberInUseAndOfLocalReplica(t *testing.T) {
 func TestRouter_DropsReplacedProcess(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.start("n2:1")
-		f.serving()
+		f.keepBusy()
 		sleep(election)
 		equal(f, "member", f.serving(), 1)
 		old := f.servers[1]
@@ -208,7 +209,7 @@ func TestRouter_LearnsAddressWithinVersion(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.Config.Members[1] = "old:1"
 		f.start("n2:1")
-		f.serving()
+		f.keepBusy()
 		f.update(func(c *protocol.Cluster) { c.Version, c.Members[1] = 1, protocoltest.Address(1) })
 		sleep(election)
 		equal(f, "member", f.serving(), 1)
@@ -223,6 +224,7 @@ func TestRouter_IdleClientOutlivesItsSeeds(t *testing.T) {
 		for id := sm.NodeID(2); id <= 3; id++ {
 			f.update(func(c *protocol.Cluster) { c.Members[id] = protocoltest.Address(id) })
 			f.place(nodes{id}, id-1)
+			sleep(maxDeferral * election)
 			f.place(nodes{id})
 			f.update(func(c *protocol.Cluster) { delete(c.Members, id-1) })
 			equal(f, "connections", f.streams.Load(), 1)
@@ -254,7 +256,7 @@ func TestRouter_StaleAdminSkipsFrozenMembers(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.lagAll(time.Hour)
 		f.start("n1:1")
-		_, err := f.router.Admin(f.within(election), protocol.AdminRequest{})
+		_, err := f.router.Admin(f.within(2*election), protocol.AdminRequest{})
 		f.is(err, context.DeadlineExceeded)
 		f.freeze(1)
 		f.freeze(2)

@@ -23,33 +23,18 @@ import (
 type Route struct {
 	Group statemachine.GroupID
 
-	r                 *Router
-	sink              Sink
-	suspected         chan struct{} // the current member must be checked
-	silenced          chan struct{} // the current member has become silent
-	preferenceChanged chan struct{} // the result of preferred may have changed
-	moved             chan struct{} // the placement has changed
-	activated         chan struct{} // closed by activate
-	activate          func()        // makes Active true
-	watched           chan struct{} // a watch has started
+	r    *Router
+	sink Sink
+	wake chan struct{} // causes a step of the selector
 
-	current    atomic.Pointer[selection]
-	used       atomic.Bool // the process has proposed a batch
-	ready      atomic.Bool // see Status.Ready
-	late       atomic.Bool // the last proposal was a retry
-	searching  atomic.Bool // search is running
-	allLowDisk atomic.Bool // no member with free disk space passed the last search
-	switches   atomic.Uint64
-	ttl        atomic.Int64 // the session.Send.TTL of the last proposal
-	watches    atomic.Int64 // queries that wait for a change
-	calls      atomic.Int64 // other queries and admin requests in progress
-	waiting    atomic.Bool  // for the result of a proposal; see EndWaiting
-	proposing  atomic.Bool  // like waiting, but also for a renewal that the member may hold back
+	current  atomic.Pointer[selection]
+	ready    atomic.Bool // see Status.Ready
+	switches atomic.Uint64
 
 	mu       sync.Mutex
+	selector selector
 	index    statemachine.Index  // highest index delivered to the sink
 	leader   protocol.LeaderInfo // as last delivered to the sink
-	reported bool                // the member in use has reported the leader
 }
 
 // target is a member and the means of reaching it.
@@ -61,44 +46,33 @@ type target struct {
 // selection is the target in use. ctx is canceled when it is replaced.
 type selection struct {
 	target
-	ctx    context.Context
-	cancel context.CancelFunc
+	ctx      context.Context
+	cancel   context.CancelFunc
+	reported bool // the member has reported the leader; guarded by Route.mu
 }
 
 func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
-	rt := &Route{
-		Group:             group,
-		r:                 r,
-		suspected:         make(chan struct{}, 1),
-		silenced:          make(chan struct{}, 1),
-		preferenceChanged: make(chan struct{}, 1),
-		moved:             make(chan struct{}, 1),
-		activated:         make(chan struct{}),
-		watched:           make(chan struct{}, 1),
-	}
-	rt.activate = sync.OnceFunc(func() { close(rt.activated) })
+	rt := &Route{Group: group, r: r, wake: make(chan struct{}, 1)}
+	rt.selector = selector{election: r.cluster.ElectionTimeout, jitter: r.jitter}
 	rt.selectTarget(first)
-	if rt.keptByMember() || group == catalog.StorageGroup || rt.stable(first.node) {
-		rt.activate()
+	if r.cfg.Local != nil || group == catalog.StorageGroup || rt.stable(first.node) {
+		rt.input((*selector).activate)
 	}
 	return rt
 }
 
-// keptByMember reports whether this process is a member that keeps the route active while unused.
-//
-// It does so unless its replica of the group is being replaced. An active route checks its group,
-// which wakes it. A member that starts with an empty disk would otherwise wake all its groups at
-// once, although the cluster repairs only a few at a time in order to leave CPU time for renewals.
-func (rt *Route) keptByMember() bool {
-	return rt.r.cfg.Local != nil && !slices.Contains(rt.placement().Changing, rt.r.cfg.Process.Node)
+func (rt *Route) state() state {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	return rt.selector.state
 }
 
-// Active reports whether the route maintains a path to its group. For a member, see keptByMember. On a
+// Active reports whether the route maintains a path to its group. A member's routes always do. On a
 // client, a route is active from the start if the first member that the client reached has a
 // stable replica of the group. Any other route would need a further connection, and becomes active
 // on first use. The route of the catalog's group is always active, so that an idle client keeps
 // learning about the cluster.
-func (rt *Route) Active() bool { return wait.IsClosed(rt.activated) }
+func (rt *Route) Active() bool { return rt.state() != stateInactive }
 
 // Connecting reports whether the route has no member to send requests to, and waits for the first
 // attempt to dial one.
@@ -167,14 +141,19 @@ func (rt *Route) Local() bool { return rt.current.Load().node == rt.r.cfg.Proces
 // request.
 func (rt *Route) Accepting() error {
 	err := rt.current.Load().Accepting()
-	if err == nil || rt.allLowDisk.Load() {
-		return err
+	if err == nil {
+		return nil
 	}
-	// Start a search, which sets allLowDisk if it finds no member with free space. The route then
-	// checks until one has some. Even a sole member needs that: a client learns that space was freed
-	// only from a response, and it sends no request while it rejects them all.
-	wait.Notify(rt.suspected)
-	if len(rt.placement().All()) > 1 {
+	// Start a search. If that finds no member with free space, the route checks until one has some.
+	// Even a sole member needs that: a client learns that space was freed only from a response, and it
+	// sends no request while it rejects them all.
+	var searched bool
+	rt.input(func(s *selector, now time.Time) {
+		if searched = s.rank == rankLowDisk; !searched {
+			s.suspect(now)
+		}
+	})
+	if !searched && len(rt.placement().All()) > 1 {
 		return nil // another member may have space
 	}
 	return err
@@ -182,48 +161,41 @@ func (rt *Route) Accepting() error {
 
 // Propose makes one attempt to commit a batch or to open the session.
 func (rt *Route) Propose(s session.Send) {
-	rt.activate()
+	rt.input((*selector).activate)
 	if rt.r.latest.Load().Recovering {
 		// Members drop all proposals during the recovery wait. When it ends, the Router calls
 		// Sink.Resend, and the session proposes the batch again.
 		return
 	}
-	rt.proposing.Store(true)
-	rt.late.Store(s.Retry)
-	rt.ttl.Store(int64(s.TTL)) // before a retry starts the search that reads it
-	if rt.crowded() && earlyRetry(s) {
+	var send bool
+	rt.input(func(sel *selector, now time.Time) { send = sel.propose(now, s) })
+	if !send {
 		return
-	}
-	if s.Retry { // the previous attempt failed or timed out
-		wait.Notify(rt.suspected)
-	}
-	// A route without a local replica prefers the leader only once it proposes; see preferred.
-	if !rt.used.Swap(true) {
-		wait.Notify(rt.preferenceChanged)
 	}
 	current := rt.current.Load()
-	if conn, ok := current.Member.(*remote.Conn); ok && s.Delay > 0 && conn.Err() == nil {
-		// No caller waits for this renewal, so its timeout finds a frozen member soon enough. Pings
-		// during the delay would cost the member more than the renewal does.
+	if conn, ok := current.Member.(*remote.Conn); ok {
 		conn.ProposeWithin(rt.Group, s.Data, s.Delay)
+		rt.expectResponse()
 		return
 	}
-	rt.waiting.Store(true)
 	current.Propose(rt.Group, s.Data, s.Timeout, func() { rt.sink.Failed(s.Number, s.Attempt) })
-	if wait.IsClosed(current.Done()) && rt.crowded() {
-		wait.Notify(rt.suspected) // see useStandby
-	} else if !s.Renewal || !rt.crowded() {
-		rt.expectResponse(current.target)
+}
+
+// SetWaiting reports whether any request waits for a grant, and whether any proposal is in flight. It
+// must not be called concurrently with Propose.
+func (rt *Route) SetWaiting(requests, proposals bool) {
+	if requests {
+		rt.input(func(s *selector, _ time.Time) { s.demand = demandCall })
+		rt.expectResponse()
+	} else if !proposals {
+		rt.input(func(s *selector, _ time.Time) { s.demand = demandNone })
 	}
 }
 
 // RequestCredit asks the current member for credit. A switch of members loses the request.
 func (rt *Route) RequestCredit(onCredit func(protocol.Credit)) {
-	rt.proposing.Store(true)
-	rt.waiting.Store(true)
-	current := rt.current.Load()
-	current.RequestCredit(rt.Group, onCredit)
-	rt.expectResponse(current.target)
+	rt.SetWaiting(true, false)
+	rt.current.Load().RequestCredit(rt.Group, onCredit)
 }
 
 // Query reads the group's state. The result reflects at least the entries already
@@ -231,11 +203,6 @@ func (rt *Route) RequestCredit(onCredit func(protocol.Credit)) {
 // and then returns the error of the last attempt. It returns protocol.ErrOverQuota and
 // catalog.ErrPermissionDenied at once.
 func (rt *Route) Query(ctx context.Context, q protocol.Query) (result protocol.Result, err error) {
-	if q.IsWatch() {
-		rt.watches.Add(1)
-		defer rt.watches.Add(-1)
-		wait.Notify(rt.watched)
-	}
 	err = rt.retry(ctx, q.IsWatch(), func(ctx context.Context, t target) (err error) {
 		result, err = rt.query(ctx, t, q)
 		return err
@@ -253,7 +220,7 @@ func (rt *Route) Query(ctx context.Context, q protocol.Query) (result protocol.R
 // exited. While the route is searching, QueryStale therefore asks any connected replica.
 func (rt *Route) QueryStale(ctx context.Context, q protocol.Query) (result protocol.Result, err error) {
 	err = rt.retry(ctx, false, func(ctx context.Context, t target) (err error) {
-		if !rt.searching.Load() {
+		if rt.state() != stateSearching {
 			result, err = rt.query(ctx, t, q)
 			return err
 		}
@@ -280,21 +247,26 @@ func deniedError(result protocol.Result) error {
 //
 // If it gives up, retry returns the error of the last call that was not canceled, if there is one.
 func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Context, target) error) error {
-	rt.activate()
-	if !mayBlock {
-		rt.calls.Add(1)
-		defer rt.calls.Add(-1)
+	count := &rt.selector.reads
+	if mayBlock {
+		count = &rt.selector.watches
 	}
+	rt.input(func(s *selector, now time.Time) {
+		s.activate(now)
+		*count++
+	})
+	defer rt.input(func(*selector, time.Time) { *count-- })
 	var failure error
 	for {
 		current := rt.current.Load()
 		attempt, cancel := context.WithCancel(ctx)
 		stop := context.AfterFunc(current.ctx, cancel)
-		slow := time.AfterFunc(rt.r.timing.slowCall, func() { wait.Notify(rt.suspected) })
+		slow := time.AfterFunc(rt.r.cluster.ElectionTimeout, func() { rt.input((*selector).suspect) })
 		if mayBlock {
 			slow.Stop()
+			wait.Notify(rt.wake) // to schedule the checks
 		} else {
-			rt.expectResponse(current.target)
+			rt.expectResponse()
 		}
 		err := fn(attempt, current.target)
 		slow.Stop()
@@ -303,8 +275,8 @@ func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Conte
 			if attempt.Err() == nil {
 				failure = err
 			}
-			wait.Notify(rt.suspected)
-			wait.Sleep(attempt, rt.r.timing.retryPause)
+			rt.input((*selector).suspect)
+			wait.Sleep(attempt, rt.r.cluster.ElectionTimeout/retriesPerElection)
 		}
 		stop()
 		cancel()
@@ -376,37 +348,24 @@ func (s source) advance(index statemachine.Index) {
 func (s source) Leader(info protocol.LeaderInfo) {
 	rt := s.rt
 	rt.mu.Lock()
-	inUse := rt.current.Load().Member == s.member
-	if inUse || s.member == rt.r.local.Load() && rt.canUseLocal() {
-		rt.setLeaderLocked(info)
-	}
-	if !inUse {
-		rt.mu.Unlock()
-		return
-	}
-	// A report of a leader normally follows an election, which can lose proposals. The exception is
-	// the member's answer to Attach: resending then would only duplicate the proposals that were
-	// made just after it.
-	initial := !rt.reported
-	rt.reported = true
-	rt.mu.Unlock()
-
-	// An idle route has no proposal that the election could have lost. Without this, each of a crowded
-	// member's clients would send it a check and a renewal at the same moment.
-	if rt.crowded() && rt.idle() {
-		return
-	}
-	if info.Leader == 0 {
-		wait.Notify(rt.suspected)
-	} else if !initial {
-		rt.sink.Resend()
-	}
-}
-
-func (rt *Route) setLeaderLocked(info protocol.LeaderInfo) {
-	if info != rt.leader {
+	defer rt.mu.Unlock()
+	current := rt.current.Load()
+	inUse := current.Member == s.member
+	if info != rt.leader && (inUse || s.member == rt.r.local.Load() && rt.canUseLocal()) {
 		rt.leader = info
 		rt.sink.Leader(info)
-		wait.Notify(rt.preferenceChanged)
+		rt.selector.reconsider(time.Now())
 	}
+	defer wait.Notify(rt.wake)
+	if !inUse {
+		return
+	}
+	rt.selector.setLeader(info.Leader)
+	// A report of a leader normally follows an election, which can lose proposals. The exception is
+	// the member's answer to Attach: resending then would only duplicate the proposals that were
+	// made just after it. An idle route has lost none, and all clients would renew at the same moment.
+	if current.reported && info.Leader != 0 && !rt.selector.idle() {
+		rt.sink.Resend()
+	}
+	current.reported = true
 }

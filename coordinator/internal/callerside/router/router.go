@@ -1,28 +1,33 @@
 // Package router chooses the member through which a process reaches each Raft
 // group, and fails over when that member cannot serve it.
 //
-// A member prefers its own replica. Without one, a process prefers the group's leader,
+// A member prefers its own replica. Without one, a busy process prefers the group's leader,
 // which saves a round trip. Replicas that are joining or leaving are a last resort.
 // The choice affects only availability: sessions are replicated
 // state, and package session accepts events from any replica.
 //
 // # Failover
 //
-// A route is checked when its connection breaks, a proposal or read times out, or its member loses
-// the leader or runs low on disk space. That member is then called suspect. The check is a
-// linearizable read. It succeeds only on a member that reaches a leader with a
-// quorum and that keeps up with the log. If the current member does not pass promptly, the group's
-// members are checked and the first to pass takes over. This whole procedure is called a search.
+// A check is a linearizable read. It succeeds only on a member that reaches a leader with a quorum
+// and that keeps up with the log. A search checks members until one passes. It is needed when a
+// request fails or is late, and when the member disconnects, loses the leader, gives up its replica or
+// runs low on disk space. A frozen member breaks no connection, so the process pings a quiet member
+// while a call waits for it; see protocol.SilenceDetector. One that is only slow answers the ping.
 //
-// A member that is frozen or cut off breaks no connection. While a proposal or read waits for a
-// quiet member, the process therefore pings it; see protocol.SilenceDetector. If it is silent, a search checks
-// all members at once, and takes the first that passes. A member that is only slow answers the
-// ping, so overload causes no search before a request times out.
+// A search must do no more than is needed, because a TLS handshake costs as much as dozens of renewals:
 //
-// A healthy route is checked only while a key is watched, so an idle client causes no reads.
-// A client does not dial the members of a group until it needs that group; see [Route.Active].
+//  1. The leader of 4,000 clients crashes, or just answers late.
+//  2. Every client dials both other members.
+//  3. The handshakes take all CPU time. They time out and are repeated, and no renewal gets through.
 //
-// These rules change for a member that has many clients; see crowded.go.
+// So a search checks the current member, then the connected ones, and then dials one at a time. A
+// holder dials its second connection, the standby, in advance. The pace follows from what waits.
+// For a call, a search dials every half election timeout. For a renewal, each
+// wait may take a third of the time for which the leases remain valid. If nothing waits, the search
+// is deferred until something does, or for a random time. The switches of idle holders are thus spread like
+// their renewals. Members are few, and always hurry.
+//
+// These rules are in the pure type selector, and driver.go performs its actions.
 //
 // A Router serves one cluster. After a recovery, a process continues with the result of
 // [Router.Next].
@@ -99,6 +104,8 @@ type Router struct {
 	ctx        context.Context
 	cancel     context.CancelFunc
 	wg         sync.WaitGroup
+	jitter     float64                 // see selector
+	shuffle    uint64                  // a random multiplier that hashes node IDs; see view.candidates
 	needSeeds  chan struct{}           // asks discover to dial the seeds; sent by a search that takes long
 	recovered  chan func(next *Router) // tells Next how to connect to the cluster that replaces this one
 	rolledBack chan struct{}           // tells Next that a group has lost entries that this member has seen
@@ -106,7 +113,6 @@ type Router struct {
 	// These fields are set before connected is closed.
 	connected chan struct{}
 	cluster   protocol.Cluster // the first description, for the settings that never change
-	timing    timing
 	latest    atomic.Pointer[protocol.Cluster]
 	routes    []*Route // indexed by group - 1
 
@@ -150,6 +156,11 @@ const (
 	// The same after a dial for which isOverload is true.
 	minOverloadDelay = 4 * time.Second
 	maxOverloadDelay = 32 * time.Second
+	// fullMemory is how long a process avoids a member that was at its limit of connections. The limit
+	// depends on the tenant in the client's certificate, so each refusal costs a whole TLS handshake.
+	fullMemory = 5 * time.Minute
+	// retriesPerElection sets the pause between the attempts of a read or check.
+	retriesPerElection = 10
 	// unreachableLogDelay keeps a normal restart of a member from causing a warning.
 	unreachableLogDelay = 10 * time.Second
 )
@@ -158,6 +169,8 @@ const (
 func New(cfg Config) *Router {
 	r := &Router{
 		cfg:        cfg,
+		jitter:     rand.Float64(),
+		shuffle:    rand.Uint64(),
 		needSeeds:  make(chan struct{}, 1),
 		recovered:  make(chan func(*Router)),
 		rolledBack: make(chan struct{}, 1),
@@ -172,7 +185,6 @@ func New(cfg Config) *Router {
 // initLocked creates and starts the routes, all of which begin at the same member.
 func (r *Router) initLocked(cluster protocol.Cluster, first target) {
 	r.cluster = cluster
-	r.timing = newTiming(cluster.ElectionTimeout)
 	r.updateLocked(cluster)
 	for i := range cluster.Groups {
 		rt := newRoute(r, statemachine.GroupID(i+1), first)
@@ -191,7 +203,6 @@ func (r *Router) initLocked(cluster protocol.Cluster, first target) {
 	for _, rt := range r.routes {
 		r.wg.Go(rt.run)
 	}
-	r.wg.Go(r.keepStandbys)
 }
 
 // Initialized returns a channel that is closed when Connected becomes true. A Sink must
@@ -219,7 +230,7 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 		if m := r.members[id]; m != nil && (m.conn != nil || m.address == address) {
 			m.address = address
 		} else if id != r.cfg.Process.Node {
-			r.members[id] = &member{address: address, backoff: wait.Backoff{Base: r.timing.minRedialDelay, Limit: r.timing.maxRedialDelay}}
+			r.members[id] = &member{address: address, backoff: wait.Backoff{Base: cluster.ElectionTimeout / 2}}
 		}
 	}
 	for _, m := range r.members {
@@ -227,12 +238,7 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 	}
 	for i, rt := range r.routes {
 		if !reflect.DeepEqual(old.Placement[i], cluster.Placement[i]) {
-			wait.Notify(rt.moved)
-		}
-		if !rt.Active() && rt.keptByMember() {
-			// The member may be ready already, and must stay so unless the first search fails.
-			rt.ready.Store(true)
-			rt.activate()
+			rt.input((*selector).reconsider)
 		}
 		if old.Recovering && !cluster.Recovering {
 			// Route.Propose has dropped every proposal until now.
@@ -445,19 +451,6 @@ func askAny[T any](ctx context.Context, conns []*remote.Conn, ask func(context.C
 	return result, err
 }
 
-// pick returns one of ids, which must not be empty. It prefers a connected member.
-func (r *Router) pick(ids []statemachine.NodeID) (id statemachine.NodeID) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, i := range rand.Perm(len(ids)) {
-		id = ids[i]
-		if r.hasConnLocked(id) {
-			break
-		}
-	}
-	return id
-}
-
 func (r *Router) hasConnLocked(id statemachine.NodeID) bool {
 	return r.members[id] != nil && r.members[id].conn != nil
 }
@@ -485,21 +478,6 @@ func (r *Router) Peers() (peers []protocol.Peer) {
 // one that explains an outage.
 func (r *Router) reportsSeed(err error) bool {
 	return err != nil && !r.Connected() || errors.Is(err, protocol.ErrClusterChanged) || errors.As(err, new(protocol.OutageError))
-}
-
-// checkTime estimates how much of a check of a member is spent between this process and that
-// member: one round trip, and three more if the check needs a dial.
-func (r *Router) checkTime(id statemachine.NodeID) time.Duration {
-	const dialRoundTrips = 3
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	switch {
-	case id == r.cfg.Process.Node:
-		return 0
-	case r.hasConnLocked(id):
-		return min(r.members[id].conn.RoundTrip(), r.timing.maxRoundTrip)
-	}
-	return (dialRoundTrips + 1) * min(r.roundTrip, r.timing.maxRoundTrip)
 }
 
 // reach returns the means of reaching a member, for a check.
@@ -546,6 +524,22 @@ func (r *Router) connect(ctx context.Context, id statemachine.NodeID) (*remote.C
 	return nil, ctx.Err()
 }
 
+// connectAny dials the members in turn, once each, until one is connected or is being dialed.
+func (r *Router) connectAny(ids []statemachine.NodeID) {
+	for _, id := range ids {
+		r.mu.Lock()
+		m := r.members[id]
+		if m == nil || m.dialing || slices.ContainsFunc(ids, r.hasConnLocked) {
+			r.mu.Unlock()
+			return
+		}
+		m.dialing = true
+		address := m.address
+		r.mu.Unlock()
+		r.redial(id, m, address, 0)
+	}
+}
+
 // redial dials a member once, after a delay. All routes share the result.
 func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay time.Duration) {
 	if !wait.Sleep(r.ctx, delay) {
@@ -565,11 +559,11 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 		m.err = err
 	}
 	m.dialing = false
-	m.backoff.Limit = r.timing.maxRedialDelay
-	// A dial that reaches no listener costs the member nothing. A long delay would only outlast the outage.
-	noListener := errors.Is(err, transport.ErrUnreachable) && !errors.Is(err, transport.ErrHandshake)
-	if errors.Is(err, protocol.ErrOverQuota) || r.crowded() && !noListener {
+	m.backoff.Limit = r.cluster.ElectionTimeout
+	if errors.Is(err, protocol.ErrOverQuota) {
 		m.backoff.Limit = maxOverloadDelay
+	} else if isOverload(err) && r.cfg.Local == nil {
+		m.backoff.Limit = minOverloadDelay // no longer, because the member may only have been frozen
 	}
 	m.dialAt = time.Now().Add(m.backoff.Next())
 	r.changed.Broadcast()
@@ -720,11 +714,7 @@ func (r *Router) discover() {
 		}
 		if !r.hasEnough() {
 			r.dialSeeds(r.hasEnough)
-			pause := r.timing.seedPause
-			if r.crowded() {
-				pause += rand.N(r.timing.standbyInterval)
-			}
-			wait.Sleep(r.ctx, pause)
+			wait.Sleep(r.ctx, r.cluster.ElectionTimeout)
 		}
 	}
 }
@@ -764,7 +754,7 @@ func (r *Router) hasEnough() bool {
 			continue
 		}
 		hasMajority := len(hosts)-missing >= catalog.Quorum(len(hosts))
-		if !rt.ready.Load() || (rt.searching.Load() && !hasMajority) {
+		if !rt.ready.Load() || (rt.state() == stateSearching && !hasMajority) {
 			return false
 		}
 	}
@@ -797,7 +787,7 @@ func (r *Router) dialSeeds(done func() bool) {
 		record(seed, err)
 		staggered(ctx, hosts, func(host string) {
 			address := net.JoinHostPort(host, port)
-			if !r.connectedTo(address) {
+			if !r.needsNoDial(address) {
 				_, err := r.dial(ctx, address)
 				record(address, err)
 			}
@@ -823,10 +813,15 @@ func (r *Router) dialSeeds(done func() bool) {
 	r.changed.Broadcast()
 }
 
-// connectedTo reports whether address is that of a connected member. A seed's address is not enough,
-// because a load balancer may lead to another member next time.
-func (r *Router) connectedTo(address string) bool {
-	return slices.ContainsFunc(r.Peers(), func(p protocol.Peer) bool { return p.Reachable && p.Address == address })
+// needsNoDial reports whether address is that of a member that is connected, or is being dialed and may
+// just be slow. A seed's address is not enough, because a load balancer may lead to another member next time.
+func (r *Router) needsNoDial(address string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.ContainsFunc(slices.Collect(maps.Values(r.members)), func(m *member) bool {
+		slow := m.dialing && (m.failingSince.IsZero() || isOverload(m.err))
+		return m.address == address && (m.conn != nil || slow)
+	})
 }
 
 // staggered calls fn for each item in random order, until ctx is done. A call starts

@@ -228,6 +228,14 @@ func (f *fixture) serving() sm.NodeID {
 	return s.Via
 }
 
+// keepBusy proposes enough batches for the route to dial the leader.
+func (f *fixture) keepBusy() {
+	sleep(0)
+	for range maxBatches {
+		f.propose()
+	}
+}
+
 // wantQuiet checks that the Router neither checks nor dials.
 func (f *fixture) wantQuiet() {
 	f.Helper()
@@ -369,6 +377,7 @@ func TestRouter_ResolvesMemberAgainAfterChange(t *testing.T) {
 		f.place(nodes{1, 2, 3})
 		f.network.SetLookup(failLookup)
 		f.kill(1)
+		f.propose()
 		equal(f, "switched", f.serving() != 1, true)
 	})
 }
@@ -393,7 +402,7 @@ func TestRouter_IgnoresMemberOfOlderCluster(t *testing.T) {
 		f.Cluster = protocoltest.NewCluster(2)
 		f.restart(2, 3)
 		f.start("n2:1")
-		f.serving()
+		f.keepBusy()
 		sleep(time.Minute)
 		equal(f, "member", f.serving(), 2)
 		equal(f, "error names the cause", strings.Contains(f.router.Peers()[0].Err.Error(), "of generation 1, but"), true)
@@ -411,6 +420,7 @@ func TestRoute_ClientFollowsLeaderOfUsedGroups(t *testing.T) {
 		equal(f, "resends", f.sinks[0].resends.Load(), 0)
 		for _, leader := range []sm.NodeID{1, 3} {
 			f.SetLeader(leader)
+			f.keepBusy()
 			sleep(election / 10)
 			equal(f, "member", f.serving(), leader)
 			equal(f, "leader", f.route().Status().Leader, leader)
@@ -426,9 +436,9 @@ func TestRoute_ClientFailsOver(t *testing.T) {
 		fault func(*fixture)
 		limit time.Duration
 	}{
-		"crash":       {func(f *fixture) { f.kill(1) }, 0},
+		"crash":       {func(f *fixture) { f.kill(1); f.propose() }, 0},
 		"freeze":      {func(f *fixture) { f.freeze(1); f.retry() }, election / 5},
-		"freeze_idle": {func(f *fixture) { f.freeze(1) }, 10 * election},
+		"freeze_idle": {func(f *fixture) { f.freeze(1) }, (10 + maxDeferral) * election},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
@@ -459,20 +469,6 @@ func TestRoute_ResendsAtSwitch(t *testing.T) {
 		equal(f, "resends after the answer to the attach", f.sinks[0].resends.Load(), 1)
 		f.network.HealAll() // run expects the member to see the disconnection at once
 		sleep(roundTrip)
-	})
-}
-
-// The route is trying to return to a frozen leader when its own member starts to lag.
-func TestRoute_SuspicionEndsAttemptToReturn(t *testing.T) {
-	run(t, func(f *fixture) {
-		f.freeze(1)
-		f.start("n2:1")
-		f.serving()
-		f.Hosts[2].SetLag(time.Hour)
-		sleep(election)
-		f.retry()
-		sleep(election / 4)
-		equal(f, "member", f.serving(), 3)
 	})
 }
 
@@ -549,6 +545,7 @@ func TestRoute_LowDiskOfSoleMemberEnds(t *testing.T) {
 
 func TestRoute_Readiness(t *testing.T) {
 	runBoth(t, func(f *fixture) {
+		f.router.routes[1].SetWaiting(true, false)
 		timeout, changes := protocol.ResponseTimeout(election), f.changes.Load()
 		f.lagAll(timeout + election)
 		f.SetLeader(0)
@@ -561,7 +558,7 @@ func TestRoute_Readiness(t *testing.T) {
 		_, err := f.route().Query(f.Context(), protocol.Query{Linearizable: true})
 		f.is(err, nil)
 		equal(f, "ready after a slow read", f.route().Status().Ready, true)
-		sleep(timeout)
+		sleep(timeout + election)
 		equal(f, "ready while checks still fail", f.route().Status().Ready, false)
 
 		f.lagAll(0)
@@ -593,7 +590,7 @@ func TestRoute_ChecksOnlyWhileWatching(t *testing.T) {
 		sleep(10 * election)
 		equal(f, "switches", f.route().Status().Switches, 0)
 		f.Hosts[1].SetLag(time.Hour)
-		sleep(4 * election)
+		sleep(5 * election)
 		equal(f, "uses the lagging member", f.route().Status().Via == 1, false)
 
 		f.Hosts[1].SetLag(0)
@@ -604,14 +601,61 @@ func TestRoute_ChecksOnlyWhileWatching(t *testing.T) {
 	})
 }
 
-func TestRoute_BrokenConnectionEndsGracePeriod(t *testing.T) {
+func (f *fixture) checks() int64 {
+	return f.Hosts[1].Reads.Load() + f.Hosts[2].Reads.Load() + f.Hosts[3].Reads.Load()
+}
+
+func TestRouter_BacksOffFromFullMembers(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.maxConnections = 0
+		f.restart(1, 2)
+		f.SetLeader(1)
+		f.start("n2:1")
+		sleep(time.Minute)
+		f.is(f.router.Peers()[0].Err, protocol.ErrOverQuota)
+		equal(f, "at most 6 dials", f.dials.Load() <= 6, true)
+
+		f.maxConnections = 100
+		f.restart(2)
+		f.is(f.router.WaitConnected(f.within(maxOverloadDelay)), nil)
+		f.keepBusy()
+		sleep(protocol.ResponseTimeout(election)) // the leader refuses the dials of one check
+		f.wantQuiet()
+	})
+}
+
+func TestRouter_LearnsOnlyOfRelevantChanges(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.start("n1:1")
-		equal(f, "member", f.serving(), 1)
-		f.Hosts[1].SetLag(election)
-		f.retry()
-		sleep(time.Millisecond)
-		f.kill(1)
-		equal(f, "switched", f.serving() != 1, true)
+		version := f.router.latest.Load().Version
+		f.update(func(*protocol.Cluster) {})
+		equal(f, "version", f.router.latest.Load().Version, version)
+		f.update(func(c *protocol.Cluster) { c.Members[3] = "moved:1" })
+		equal(f, "version", f.router.latest.Load().Version, version+2)
 	})
+}
+
+func TestRoute_ResendsAfterElectionUnlessIdle(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.start("n1:1")
+		f.propose()
+		f.SetLeader(2)
+		sleep(0)
+		equal(f, "resends", f.sinks[0].resends.Load(), 1)
+		equal(f, "resends of the idle route", f.sinks[1].resends.Load(), 0)
+	})
+}
+
+func TestRouter_StandbyPassesOverDeadMember(t *testing.T) {
+	for range 10 { // the order is random
+		run(t, func(f *fixture) {
+			f.kill(2)
+			f.start("n1:1")
+			for range renewalsPerStandby {
+				f.route().Propose(session.Send{Renewal: true, Delay: ttl / 100})
+				sleep(ttl / 4)
+			}
+			equal(f, "connections", f.router.Connections(), 2)
+		})
+	}
 }

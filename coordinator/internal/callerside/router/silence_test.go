@@ -9,8 +9,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 )
 
-// switchLimit is the time within which a route leaves a silent member at no distance.
-const switchLimit = election / 20
+// switchLimit is the time within which a route leaves a silent member at no distance, if that needs a dial.
+const switchLimit = election * 3 / 20
 
 func (f *fixture) propose() { f.route().Propose(session.Send{Timeout: election}) }
 
@@ -77,9 +77,9 @@ func TestRoute_BacksOffAfterFalseAlarm(t *testing.T) {
 			reads := f.otherReads()
 			f.freeze(1)
 			f.propose()
-			sleep(election / 10)
+			sleep(switchLimit)
 			f.network.HealAll()
-			f.route().EndWaiting()
+			f.route().SetWaiting(false, false)
 			checked := f.otherReads() > reads
 			sleep(election)
 			equal(f, "member", f.route().Status().Via, 1)

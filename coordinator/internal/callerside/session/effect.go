@@ -19,13 +19,13 @@ type Effect interface{ effect() }
 // Send instructs the driver to propose a batch once. If Data is nil, the driver
 // must propose an OpenSession command instead.
 type Send struct {
-	Number  statemachine.BatchNumber
-	Attempt int
-	Data    []byte
-	Timeout time.Duration // time limit for this attempt
-	Retry   bool          // the previous attempt failed or timed out
-	Renewal bool          // no batch in flight has commands, and no round trip waits
-	TTL     time.Duration // the shortest TTL or max hold in use, or 0
+	Number   statemachine.BatchNumber
+	Attempt  int
+	Data     []byte
+	Timeout  time.Duration // time limit for this attempt
+	Retry    bool          // the previous attempt failed or timed out
+	Renewal  bool          // no batch in flight has commands, and no round trip waits
+	Validity time.Duration // how long the shortest TTL or max hold in use remains valid, or 0
 	// Delay is how long the member may hold back the batch, to commit it together with the
 	// renewals of other sessions.
 	Delay time.Duration

@@ -500,7 +500,9 @@ func (s *Session) attempt(f *batcher.Inflight, now clock.Instant, retry bool) {
 	send := Send{Number: f.Number, Attempt: f.Attempt, Data: f.Data, Timeout: timeout, Retry: retry}
 	commandsInFlight := s.Unconfirmed() - s.batcher.Pending() // an empty batch can stand for a large one; see retry
 	send.Renewal = f != s.open && commandsInFlight == 0 && len(s.roundTrips) == 0
-	send.TTL = s.keepalive.ShortestTimeout()
+	if renewed, ok := s.LastRenewal(); ok {
+		send.Validity = max(0, keepalive.Validity(s.keepalive.ShortestTimeout())-now.Sub(renewed))
+	}
 	if f.Attempt == 1 {
 		send.Delay = f.Delay
 	}

@@ -161,7 +161,6 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 		in.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap, and only `palisadectl recover --replace` changes them; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
 	}
 	server := relay.NewServer(in, in.publisher.describe(c), in.cfg.ClientLimits, in.log)
-	server.AlwaysCrowded = in.cfg.Env.Crowded
 	server.MaxTTL = in.cfg.Bootstrap.MaxTTL
 	in.own = server.Local(in.cfg.Node)
 	in.relay.Store(server)

@@ -92,8 +92,6 @@ const (
 
 // Server serves a member's replicas to other processes. It does not trust them.
 type Server struct {
-	// AlwaysCrowded is hooks.Env.Crowded. It must not change after the first call of Serve.
-	AlwaysCrowded bool
 	// MaxTTL is the member's own setting, which applies in addition to the cluster's. It must not change
 	// after the first call of Serve.
 	MaxTTL time.Duration
@@ -176,7 +174,7 @@ func evaluationSlots(processors int) int { return min(max(1, processors/2), maxE
 
 // SetCluster sends a changed description of the cluster to all peers. It does not block.
 //
-// The clients of a crowded member get no description if only the version has changed. That happens twice in
+// Clients get no description if only the version has changed. That happens twice in
 // each graceful restart, and thousands of descriptions would delay the renewals during its failover.
 func (s *Server) SetCluster(cluster protocol.Cluster) {
 	previous := *s.latest.Swap(&cluster)
@@ -186,7 +184,7 @@ func (s *Server) SetCluster(cluster protocol.Cluster) {
 	conns := slices.Collect(maps.Keys(s.conns))
 	s.mu.Unlock()
 	for _, c := range conns {
-		if changed || !c.crowded() {
+		if changed || c.reserved {
 			c.queueCluster()
 		}
 	}

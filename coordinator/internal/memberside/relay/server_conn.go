@@ -110,7 +110,7 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 }
 
 func (c *serverConn) serve(request *transport.Request) {
-	welcome := wire.Encode(wire.Welcome{Cluster: *c.cluster(), Crowded: c.crowded()})
+	welcome := wire.Encode(wire.Welcome{Cluster: *c.cluster()})
 	size := 3 * len(welcome) // the transport copies it into its hello, and that into a frame
 	c.buffered.Add(size)
 	var err error
@@ -495,18 +495,10 @@ func (c *serverConn) encode(frame *bytes.Buffer, o *outgoing) error {
 		o.Cluster = c.cluster()
 	}
 	o.LowDisk = c.s.replicas.Accepting() != nil
-	o.Crowded = c.crowded()
 	before := frame.Cap()
 	err := wire.AppendResponse(frame, &o.Response, o.result)
 	c.buffered.Add(frame.Cap() - before)
 	return err
-}
-
-// crowded returns the value of wire.Response.Crowded. Members are few, and so need not avoid dials.
-func (c *serverConn) crowded() bool {
-	const crowdedConnections = 64
-	_, total := c.s.connections.Used(c.quotaTenant())
-	return !c.reserved && (c.s.AlwaysCrowded || total > min(crowdedConnections, c.s.limits.MaxConnections/4))
 }
 
 // subscriber is the protocol.Sink that forwards one group's changes.

@@ -10,7 +10,6 @@
 // the storage, which is mostly ephemeral, and the faults of each round.
 // Each process also gets one of two adjacent protocol versions. Its clock has a rate of its own, within
 // the 5% that the guarantees allow, which changes with each round; see clocks_test.go.
-// If the seed is a multiple of 3, the members tell their clients that they are crowded.
 //
 // The members and spares find each other through one DNS name, and bootstrap with partial answers and a
 // crash. An orchestrator then starts and stops them as Kubernetes does, while the other faults last; see

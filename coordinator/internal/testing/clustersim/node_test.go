@@ -141,7 +141,6 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	}
 	env := &p.Env
 	env.SnapshotEntries = r.SnapshotEntries
-	env.Crowded = r.Crowded
 	waitUnblocked := env.OnStep
 	env.OnStep = func(step string) {
 		r.announceStep(memberStep{node: n, action: step})

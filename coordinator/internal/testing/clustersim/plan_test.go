@@ -45,14 +45,10 @@ type settings struct {
 	SnapshotEntries                    uint64        // 0 selects the production interval
 	TLS                                bool
 	Ephemeral                          bool // otherwise the storage is persistent
-	Crowded                            bool // see hooks.Env.Crowded
 	Allowed                            []avoidedHistory
 }
 
 const maxMembers = 7
-
-// crowdedStride divides the seeds whose members are crowded, so the flag -stride can select them.
-const crowdedStride = 3
 
 func newRand(seed, stream uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, stream)) }
 
@@ -60,7 +56,6 @@ func newRand(seed, stream uint64) *rand.Rand { return rand.New(rand.NewPCG(seed,
 func newPlan(in input) (p plan, err error) {
 	rng := newRand(in.seed, 0)
 	p.settings = newSettings(rng)
-	p.Crowded = in.seed%crowdedStride == 0
 	p.Allowed, err = parseNames(in.allow, avoidedHistories)
 	if err != nil {
 		return p, fmt.Errorf("-allow: %w", err)

@@ -11,6 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // Node is a locktest.Node with test helpers.
@@ -169,4 +170,13 @@ func (p *Pending) RequireBlocked() {
 	if p.Returned() {
 		require.FailNow(p.t, "Acquire returned early", "lease %v, error %v", p.lease, p.err)
 	}
+}
+
+// UseLeader makes calls in the group of key until the client n has moved to its leader.
+func (n *Node) UseLeader(t testing.TB, key string) {
+	t.Helper()
+	testutil.Poll(t, "the client to use the leader", func() bool {
+		Release(t, n.Acquire(t, n.cluster.KeyIn(n.cluster.Group(key), "use-leader")))
+		return int(n.GroupStatus(key).Via) == n.cluster.Leader(key)
+	})
 }

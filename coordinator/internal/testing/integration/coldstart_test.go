@@ -180,8 +180,9 @@ func TestColdStart_DistantClientMovesToLeader(t *testing.T) {
 		c.start(farRoundTrip)
 		leader := c.Leader("key")
 		client := c.connect(farRoundTrip, memberName(leader%3+1))
-		mustTryAcquire(t, client, "key")
-		time.Sleep(10 * time.Second)
+		for range 50 {
+			harness.Release(t, mustTryAcquire(t, client, "key"))
+		}
 		require.EqualValues(t, leader, client.Status().Groups[0].Via)
 	})
 }

@@ -34,6 +34,7 @@ func TestFailover_DoesNotWaitForTimeouts(t *testing.T) {
 					}
 				}
 				c.MoveAllLeaders(t, leader)
+				client.UseLeader(t, "key")
 				useGroups()
 				time.Sleep(e)
 				require.Equal(t, groups, servedBy(client, c.Node(leader)))

@@ -63,7 +63,9 @@ func TestAcquireAll_RoundTrips(t *testing.T) {
 		requireWithin("first use", 2, firstUse, elapsed(func() { set = acquire(newClient, keys) }))
 		harness.Release(t, set)
 		harness.Release(t, acquire(client, keys))
-		c.WaitFor(t, func() bool { return servedBy(client, c.Node(1)) == groups })
+		for _, key := range keys {
+			client.UseLeader(t, key)
+		}
 
 		for name, n := range map[string]*harness.Node{"leader": c.Node(1), "follower": c.Node(2), "client": client} {
 			one := elapsed(func() { set = acquire(n, keys[:1]) })

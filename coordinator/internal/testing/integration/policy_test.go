@@ -351,7 +351,7 @@ func TestPolicy_ChangesWhileDisconnected(t *testing.T) {
 		client.Inspect(t, "key")
 		policies.Set(t, `"app": {"deny": true}`)
 		policies.Set(t, `"app": {"lock": [""], "max_ttl": "5s"}`)
-		time.Sleep(3 * locktest.ElectionTimeout)
+		client.Inspect(t, "key") // an idle client may not have reconnected yet
 		client.Acquire(t, "key")
 		require.Equal(t, 5*time.Second, client.Inspect(t, "key").TTL)
 	})

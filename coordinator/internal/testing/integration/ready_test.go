@@ -36,7 +36,6 @@ func TestReady_WaitsForReplacement(t *testing.T) {
 		third := c.Node(3).Start()
 		testutil.Poll(t, "the new directory to be bound", func() bool { return third.Status().Member.Admitted })
 		time.Sleep(5 * member.DefaultElectionTimeout)
-		require.Zero(t, third.Status().Groups[1].Via, "an unused group is not checked during its replacement")
 		require.NoError(t, third.WaitReady(harness.Context(t)), "it can take locks")
 		require.ErrorIs(t, third.Ready(), coordinator.ErrUnavailable)
 		require.ErrorContains(t, third.Ready(), "become voters")

@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -31,6 +32,9 @@ func TestFailover_SilentLeader(t *testing.T) {
 				}
 			}
 			c.MoveAllLeaders(t, leader)
+			if n.IsClient() {
+				n.UseLeader(t, "key")
+			}
 			lease := n.Acquire(t, "held")
 			useGroups()
 			time.Sleep(e)
@@ -50,29 +54,58 @@ func TestFailover_SilentLeader(t *testing.T) {
 	}
 }
 
-// A queued request has no proposal in flight. Its grant is committed by the new leader, and the client
-// learns of it only after it has left the old one.
-func TestFailover_QueuedClientLeavesSilentMember(t *testing.T) {
+// No client has a second connection. A queued request has no proposal in flight, and its client learns
+// of the grant only after it has left the member.
+func TestFailover_ManyClientsLeaveSilentMember(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		const e, leader = member.DefaultElectionTimeout, 1
-		defaults := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.ElectionTimeout = e })
-		c := harness.New(t, 3, defaults, harness.Layout(1, 0))
-		c.MoveAllLeaders(t, leader)
-		lease := c.Node(2).Acquire(t, "key")
-		client := c.AddClient()
-		waiter := client.StartAcquire(t, "key", coordinator.WithTTL(time.Minute))
-		time.Sleep(2 * e)
-		require.Equal(t, 1, servedBy(client, c.Node(leader)))
+	const e, ttl, frozen, holders = member.DefaultElectionTimeout, coordinator.DefaultTTL, 1, 65
+	defaults := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.ElectionTimeout = e })
+	for name, leader := range map[string]int{"leader": frozen, "follower": 2} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := harness.New(t, 3, defaults, harness.Layout(1, 0))
+			c.MoveAllLeaders(t, leader)
+			connect := func() *harness.Node {
+				return c.AddClient(func(cfg *coordinator.ClientConfig) {
+					cfg.Seeds = []string{c.Node(frozen).Address()}
+					cfg.TTL = ttl
+				})
+			}
+			blocker := c.Node(2).Acquire(t, "key")
+			waiter := connect().StartAcquire(t, "key")
+			caller := connect()
+			leases := map[*harness.Node]*coordinator.Lease{}
+			for i := range holders {
+				n := connect()
+				leases[n] = n.Acquire(t, fmt.Sprint("held", i))
+				time.Sleep(ttl / 5 / holders)
+			}
+			otherConnections := func() int { return c.Node(2).Status().Member.Clients + c.Node(3).Status().Member.Clients }
+			require.Equal(t, holders+2, c.Node(frozen).Status().Member.Clients)
+			require.Zero(t, otherConnections())
 
-		c.Isolate(leader)
-		start := time.Now()
-		harness.Release(t, lease)
-		granted := waiter.Lease()
-		require.Less(t, time.Since(start), e*3/4)
-		harness.Release(t, granted)
-		c.Heal()
-	})
+			c.Isolate(frozen)
+			start := time.Now()
+			requireWithin := func(limit time.Duration, what string) {
+				t.Log(what, "took", time.Since(start))
+				require.Less(t, time.Since(start), limit, what)
+			}
+			require.NoError(t, blocker.ReleaseAsync())
+			caller.Acquire(t, "free")
+			requireWithin(e/4, "a new call")
+			waiter.Lease()
+			require.Equal(t, 2, otherConnections(), "only the clients with a call have dialed, once each")
+			requireWithin(e*3/4, "a queued call")
+			for n := range leases {
+				c.WaitFor(t, func() bool { return servedBy(n, c.Node(frozen)) == 0 })
+			}
+			requireWithin(ttl*2/3, "the last idle holder")
+			time.Sleep(ttl / 2)
+			for _, lease := range leases {
+				harness.RequireHeld(t, lease)
+			}
+			c.Heal()
+		})
+	}
 }
 
 func TestClient_IdleSendsNoPings(t *testing.T) {
