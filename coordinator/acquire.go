@@ -31,7 +31,7 @@ import (
 // If Acquire fails, the request is withdrawn in the background and needs no
 // cleanup. The error wraps the context's error or one of the following:
 //   - [ErrInvalid]: key is not 1 to 512 bytes long, or an option is invalid.
-//   - [ErrUnavailable]: the group did not respond before ctx was done, the members
+//   - [ErrUnavailable]: the group was overloaded or did not respond before ctx was done, the members
 //     are low on disk space, or they rejected this client's first connection.
 //   - [ErrPermissionDenied]: the client's policy does not allow the key or an option.
 //   - [ErrLeaseLost]: the max hold ended before Acquire could return the lease.
@@ -517,6 +517,9 @@ func (cl *call) wait(ctx context.Context, abort <-chan error) callResult {
 func (cl *call) canceledError(ctx context.Context) error {
 	err := contextError(ctx)
 	g := cl.group
+	if cl.queued.Load() == nil && g.limited.Load() && !g.renewalFailing.Load() && g.route.Status().Ready {
+		return fmt.Errorf("%w: group %d is overloaded, so make fewer calls or allow them more time: %w", ErrUnavailable, g.id, err)
+	}
 	// If the request was queued and the group then became unreachable, the key may have been
 	// released since. The outage is then the reason for the wait, not the last known holder.
 	if cl.queued.Load() == nil || g.renewalFailing.Load() || !g.route.Status().Ready {

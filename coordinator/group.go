@@ -53,7 +53,7 @@ type group struct {
 	leases     map[session.Ref]*groupLease
 	roundTrips map[session.Ref]chan struct{}
 
-	needsCredit  bool          // the session has requested credit, and updateFlow has not passed that on
+	needsCredit  bool          // the session has requested credit, and forwardCreditRequest has not passed that on
 	persistentAt clock.Instant // when to report a renewal failure as persistent
 	persistent   bool          // the current failure has been reported as persistent
 
@@ -196,7 +196,7 @@ func (g *group) run() {
 		if g.pacer.Step(g.session.Settled(), g.session.HasBatch(now), g.session.Unconfirmed()) {
 			g.step((*session.Session).Flush, now)
 		}
-		g.updateFlow(now)
+		g.forwardCreditRequest(now)
 		// A queued request counts as waiting, although it has no proposal in flight. Suppose that its
 		// member freezes, and another leader grants it the key. This process would notice only at its
 		// next renewal, and all later waiters for the key would be delayed as long.
@@ -222,14 +222,14 @@ func (g *group) run() {
 	}
 }
 
-// updateFlow publishes the session's state of flow control, and passes on its request for credit.
+// forwardCreditRequest publishes the session's state of flow control, and passes on its request for credit.
 //
 // That request waits while another group has a backlog of calls whose first parts this one has granted:
 //
 //  1. Callers overload groups 1 and 2 with AcquireAll. Group 1 happens to get more of the disk.
 //  2. It grants more first parts than group 2 can complete, and their callers give up.
 //  3. The disk stays busy with those grants and their withdrawals, and hardly any call succeeds.
-func (g *group) updateFlow(now clock.Instant) {
+func (g *group) forwardCreditRequest(now clock.Instant) {
 	g.limited.Store(g.session.Limited())
 	source := uint64(g.session.BacklogSource(now))
 	if previous := g.backlogSource.Swap(source); previous != source && previous != 0 {

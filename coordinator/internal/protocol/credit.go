@@ -11,10 +11,10 @@ import (
 type Credit struct {
 	// Bytes is positive, and counts as CommandBytes does. The last acquire may exceed it.
 	Bytes int `cbor:"1,keyasint,omitzero"`
-	// Latency is how long a commit may take.
+	// Latency is the longest time that a recent commit has taken.
 	Latency time.Duration `cbor:"2,keyasint,omitzero"`
-	// Busy is set if the session had to wait for the credit.
-	Busy bool `cbor:"3,keyasint,omitzero"`
+	// Waited is how long the request for the credit has waited for room. Unless it is zero, the member is busy.
+	Waited time.Duration `cbor:"3,keyasint,omitzero"`
 }
 
 // CommandBytes estimates the encoded size of a session's command.

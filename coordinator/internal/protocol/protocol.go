@@ -332,6 +332,7 @@ type LeaderInfo struct {
 // Limits on the batches of one session. A batch may exceed MaxBatchBytes by one command.
 const (
 	MaxInflightBatches = 64
+	MaxBatchCommands   = 1024
 	MaxBatchBytes      = 256 << 10
 )
 

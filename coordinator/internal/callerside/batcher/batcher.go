@@ -16,7 +16,7 @@ import (
 // exceed MaxBytes by one command.
 const (
 	MaxInflight = protocol.MaxInflightBatches
-	MaxCommands = 1024
+	MaxCommands = protocol.MaxBatchCommands
 	MaxBytes    = protocol.MaxBatchBytes
 )
 
@@ -79,7 +79,7 @@ type Batcher struct {
 	// has all but Acquire commands. wanted has the seq of each pending Acquire. Withdraw removes a seq
 	// from wanted immediately, and its command from its queue lazily.
 	releases  []statemachine.Command
-	urgent    []statemachine.Command // see AddUrgent
+	priority  []statemachine.Command // see AddPriority
 	acquires  []statemachine.Command
 	wanted    map[statemachine.Seq]struct{}
 	withdrawn int // withdrawn commands still in a queue
@@ -127,9 +127,9 @@ func (b *Batcher) Add(c statemachine.Command) {
 	b.releases = slices.Insert(b.releases, end, c)
 }
 
-// AddUrgent is like Add, but a passes the Acquire commands that Add has queued.
-func (b *Batcher) AddUrgent(a statemachine.Acquire) {
-	b.urgent = append(b.urgent, a)
+// AddPriority is like Add, but a passes the Acquire commands that Add has queued.
+func (b *Batcher) AddPriority(a statemachine.Acquire) {
+	b.priority = append(b.priority, a)
 	b.wanted[a.Seq] = struct{}{}
 }
 
@@ -152,7 +152,7 @@ func (b *Batcher) Withdraw(seq statemachine.Seq) bool {
 	delete(b.wanted, seq)
 	b.withdrawn++
 	if b.withdrawn > len(b.wanted) {
-		b.urgent = slices.DeleteFunc(b.urgent, b.isWithdrawn)
+		b.priority = slices.DeleteFunc(b.priority, b.isWithdrawn)
 		b.acquires = slices.DeleteFunc(b.acquires, b.isWithdrawn)
 		b.withdrawn = 0
 		b.shrink()
@@ -174,8 +174,8 @@ func (b *Batcher) shrink() {
 	if len(b.releases) == 0 {
 		b.releases = nil
 	}
-	if len(b.urgent)+len(b.acquires) == 0 {
-		b.urgent = nil
+	if len(b.priority)+len(b.acquires) == 0 {
+		b.priority = nil
 		b.acquires = nil
 		b.wanted = map[statemachine.Seq]struct{}{}
 	}
@@ -184,7 +184,7 @@ func (b *Batcher) shrink() {
 // DropPending discards all pending commands.
 func (b *Batcher) DropPending() {
 	b.releases = nil
-	b.urgent = nil
+	b.priority = nil
 	b.acquires = nil
 	b.withdrawn = 0
 	b.shrink()
@@ -196,16 +196,16 @@ func (b *Batcher) Pending() int { return len(b.releases) + len(b.wanted) }
 // PendingAcquires returns the number of Acquire commands not yet in a batch.
 func (b *Batcher) PendingAcquires() int { return len(b.wanted) }
 
-// OldestUrgent returns the seq of the first of those that AddUrgent has queued, or 0.
-func (b *Batcher) OldestUrgent() statemachine.Seq {
-	for len(b.urgent) > 0 && b.isWithdrawn(b.urgent[0]) {
-		b.urgent = b.urgent[1:]
+// OldestPriority returns the seq of the first of those that AddPriority has queued, or 0.
+func (b *Batcher) OldestPriority() statemachine.Seq {
+	for len(b.priority) > 0 && b.isWithdrawn(b.priority[0]) {
+		b.priority = b.priority[1:]
 		b.withdrawn--
 	}
-	if len(b.urgent) == 0 {
+	if len(b.priority) == 0 {
 		return 0
 	}
-	return b.urgent[0].(statemachine.Acquire).Seq
+	return b.priority[0].(statemachine.Acquire).Seq
 }
 
 // Inflight returns the inflight batches, sorted by number. The slice is valid
@@ -360,7 +360,7 @@ func (b *Batcher) take(acquireBytes int, discard func(statemachine.Seq) bool) []
 		return slices.Delete(list, 0, consumed)
 	}
 	b.releases = from(b.releases)
-	b.urgent = from(b.urgent)
+	b.priority = from(b.priority)
 	b.acquires = from(b.acquires)
 	b.shrink()
 	return taken

@@ -29,7 +29,7 @@ const (
 	maxQueuedBytes         = 32 << 20
 
 	// maxPagedRequests limits the requests in the incomplete session states of a connection. It is
-	// three times what the default ClientLimits.MaxBytes allows one client.
+	// twice what sessions in all of 32 groups can have.
 	maxPagedRequests = 4 << 20
 
 	// answerSlack allows for slow links in the time that a member has to answer a canceled read.

@@ -131,8 +131,10 @@ func (rt *Route) newChecks() checks {
 
 // checkUntilPassed sends a member to results once it has completed a linearizable read.
 func (rt *Route) checkUntilPassed(ctx context.Context, id statemachine.NodeID, results chan<- target) {
+	election := rt.r.cluster.ElectionTimeout
+	pause := wait.Backoff{Base: election / retriesPerElection, Limit: election}
 	for ctx.Err() == nil {
-		attempt, cancel := context.WithTimeout(ctx, protocol.ResponseTimeout(rt.r.cluster.ElectionTimeout))
+		attempt, cancel := context.WithTimeout(ctx, protocol.ResponseTimeout(election))
 		m, err := rt.r.reach(attempt, id)
 		if err == nil {
 			_, err = rt.query(attempt, target{m, id}, protocol.Query{Linearizable: true})
@@ -145,7 +147,7 @@ func (rt *Route) checkUntilPassed(ctx context.Context, id statemachine.NodeID, r
 			}
 			return
 		}
-		wait.Sleep(ctx, rt.r.cluster.ElectionTimeout/retriesPerElection)
+		wait.Sleep(ctx, pause.Next())
 	}
 }
 
@@ -162,7 +164,7 @@ func (rt *Route) useReplacement() {
 	}
 }
 
-// use switches to a member that has passed a check.
+// use switches to a member that has passed a check, or to a standby; see selector.stepFaults.
 func (rt *Route) use(t target) {
 	if old := rt.current.Load(); old.Member != t.Member {
 		wasLocal := rt.Local()

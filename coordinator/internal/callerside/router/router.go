@@ -23,7 +23,7 @@
 // So a search checks the current member, then the connected ones, and then dials one at a time. A
 // holder dials its second connection, the standby, in advance. The pace follows from what waits.
 // For a call, a search dials every half election timeout. For a renewal, each
-// wait may take a third of the time for which the leases remain valid. If nothing waits, the search
+// wait may take up to a third of the time that the leases can spare. If nothing waits, the search
 // is deferred until something does, or for a random time. The switches of idle holders are thus spread like
 // their renewals. Members are few, and always hurry.
 //
@@ -126,7 +126,7 @@ type Router struct {
 	seeds     map[string]error                // the addresses that failed in the last dialSeeds
 	rejected  error                           // ErrRejected or nil, according to that call
 	roundTrip time.Duration                   // of the latest connection
-	changed   wait.Signal                     // broadcast when the members change, or a dial or dialSeeds ends
+	changed   wait.Signal                     // broadcast when the members change, one falls silent, or a dial or dialSeeds ends
 }
 
 // member is the connection state of another process. It is guarded by Router.mu.

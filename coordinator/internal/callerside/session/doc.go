@@ -74,9 +74,10 @@
 // # Overload
 //
 // A session does not judge the load, because it cannot tell a queue from a slow disk or a stalled
-// link. It sends what it has until a member drops one of its acquires for lack of room. From then on it is
-// limited: it asks for credit, and sends only as many acquires as that covers. The limit ends once a
-// credit that came without a wait has covered them all. Renewals and releases never need credit.
+// link. It sends what it has until a member drops one of its acquires for lack of room, or a few hundred
+// are in flight. From then on it is limited: it asks for credit, and sends only as many acquires as that
+// covers. The limit ends once no acquire waits and the member has not been busy for a few seconds, or has
+// given credit at once. Renewals and releases never need credit.
 //
 // # Stalled sessions
 //

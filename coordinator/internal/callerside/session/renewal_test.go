@@ -47,7 +47,7 @@ func TestSession_RenewsWhateverTheMemberDoes(t *testing.T) {
 				if send.Delay > 0 {
 					delayed++
 				}
-				if len(decode(t, self, send.Data).Commands) == 0 && s.flow.probeAt != never {
+				if len(decode(t, self, send.Data).Commands) == 0 && s.flow.askedAt != never {
 					withoutCredit++
 				}
 			}
@@ -77,7 +77,7 @@ func TestSession_RenewsWhateverTheMemberDoes(t *testing.T) {
 			case action == 2:
 				s.Release(1+Ref(rng.IntN(int(lastRef)+1)), now)
 			case action == 3:
-				s.Credit(protocol.Credit{Bytes: 1 + rng.IntN(100), Busy: rng.IntN(2) == 0}, now)
+				s.Credit(protocol.Credit{Bytes: 1 + rng.IntN(100), Waited: time.Duration(rng.IntN(2))}, now)
 			case action == 4:
 				network = nil
 			case action == 5:

@@ -224,7 +224,11 @@ func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 	case "resend":
 		s.session.Resend(s.now)
 	case "credit":
-		s.session.Credit(protocol.Credit{Bytes: int(c.UintArg(0)), Busy: c.Flag("busy"), Latency: 100 * time.Millisecond}, s.now)
+		credit := protocol.Credit{Bytes: int(c.UintArg(0)), Latency: 100 * time.Millisecond}
+		if c.Flag("busy") {
+			credit.Waited = time.Millisecond
+		}
+		s.session.Credit(credit, s.now)
 	case "fail":
 		number := statemachine.BatchNumber(c.UintArg(0))
 		attempt := 0

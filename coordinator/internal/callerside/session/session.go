@@ -65,7 +65,7 @@ func New(cfg Config) *Session {
 		cfg:         cfg,
 		batcher:     batcher.New(cfg.Owner),
 		keepalive:   keepalive.New(),
-		flow:        flow{probeAt: never},
+		flow:        flow{askedAt: never},
 		byRef:       map[Ref]*request{},
 		bySeq:       map[statemachine.Seq]*request{},
 		nextWaiters: map[statemachine.Seq]*nextWaiter{},
@@ -303,7 +303,7 @@ func (s *Session) Inflight(number statemachine.BatchNumber) (f *batcher.Inflight
 func (s *Session) Resend(now clock.Instant) {
 	s.expire(now)
 	s.batcher.ForgetRoundTrip()
-	s.flow.probeAt = never // a request for credit may be lost too
+	s.flow.askedAt = never // a request for credit may be lost too
 	for _, f := range s.inflight() {
 		s.attempt(f, now, false)
 	}
@@ -352,7 +352,7 @@ func (s *Session) flush(now clock.Instant, urgentOnly bool) {
 	for s.HasBatch(now) && (!urgentOnly || s.renewalDue(now)) {
 		room := 0
 		if !s.stalled(now) {
-			room = s.flow.room()
+			room = s.room()
 		}
 		delay := s.renewalDelay(now)
 		f, err := s.batcher.Build(now, s.cfg.Wall(), s.cfg.Nonce(), room, shed)
@@ -419,9 +419,8 @@ func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
 	if hasRoom && roomAt > now && s.needsBatch(now) && (!ok || roomAt < next) {
 		next, ok = roomAt, true
 	}
-	waitsForCredit := s.batcher.PendingAcquires() > 0 && s.flow.room() == 0
-	if waitsForCredit && (!ok || s.flow.probeAt < next) {
-		next, ok = s.flow.probeAt, true
+	if deadline := s.creditDeadline(); deadline != never && (!ok || deadline < next) {
+		next, ok = deadline, true
 	}
 	for _, f := range s.inflight() {
 		if !ok || f.RetryAt < next {
@@ -461,7 +460,7 @@ func (s *Session) needsBatch(now clock.Instant) bool {
 	if s.renewalDue(now) || s.batcher.Pending() > s.batcher.PendingAcquires() {
 		return true
 	}
-	return s.batcher.Pending() > 0 && s.flow.room() > 0 ||
+	return s.batcher.Pending() > 0 && s.room() > 0 ||
 		len(s.roundTrips) > 0 && s.roundTrips[len(s.roundTrips)-1].number == s.batcher.Next()
 }
 
@@ -541,12 +540,13 @@ func (s *Session) submit(r *request) {
 	r.phase = requested
 	s.bySeq[r.seq] = r
 	command := r.args.command(r.seq)
+	s.flow.followed = s.flow.followed || r.args.Followed
 	if r.args.FirstGroup == 0 {
 		s.batcher.Add(command)
 		return
 	}
-	s.batcher.AddUrgent(command)
-	if first && s.flow.limited && !s.flow.dropped {
+	s.batcher.AddPriority(command)
+	if first && s.flow.limited && !s.flow.dropped && s.flow.credit < freeBytes {
 		s.flow.credit += protocol.CommandBytes(command)
 	}
 }

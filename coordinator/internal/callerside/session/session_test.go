@@ -397,6 +397,7 @@ func requestBytes(t testing.TB, granted bool) int {
 	before := testutil.HeapBytes()
 	index, submitted, applied := s.Index(), 0, 0
 	for applied < requests {
+		s.Credit(protocol.Credit{Bytes: batcher.MaxBytes}, 0)
 		s.Flush(0)
 		for _, send := range only[Send](s.Effects()) {
 			batch, err := statemachine.DecodeBatch(send.Data)

@@ -87,13 +87,13 @@ func (p *proposer) holdBack(data []byte, batch statemachine.Batch, delay time.Du
 // submitBatch submits the part of a batch that has room and that the peer may send. data is its encoding.
 func (p *proposer) submitBatch(data []byte, batch statemachine.Batch) bool {
 	c := p.c
-	return p.submit(maphash.Bytes(c.s.seed, data), func(r room) entry {
+	return p.submit(maphash.Bytes(c.s.seed, data), func(room int) entry {
 		var e entry
 		if hasAcquires(batch) {
 			e.offered = len(data)
 		}
 		// Truncate first. A dropped acquire is sent again, and would count against the rate twice.
-		truncated := truncate(&batch, r)
+		truncated := truncate(&batch, room)
 		e.acquires = hasAcquires(batch)
 		if restricted := c.restrict(batch.Commands); truncated || restricted {
 			data = reencode(batch)
@@ -125,7 +125,7 @@ func (p *proposer) commitDetached(ctx context.Context, change protocol.DetachedC
 		finished <- err
 	}
 	e := entry{bytes: wire.ItemBytes + len(change.Key), propose: func(done func(error)) { go commit(done) }}
-	if !p.submit(rand.Uint64(), func(room) entry { return e }) {
+	if !p.submit(rand.Uint64(), func(int) entry { return e }) {
 		return protocol.AdminResult{}, errors.New("too many concurrent proposals")
 	}
 	select {
@@ -136,19 +136,20 @@ func (p *proposer) commitDetached(ctx context.Context, change protocol.DetachedC
 	}
 }
 
-// truncate drops the first command that has no room, and all after it. A session puts its releases first.
-// A command may exceed the room that is left, or a large one would never fit.
-func truncate(b *statemachine.Batch, r room) (truncated bool) {
+// truncate drops the first Acquire that has no room, and all commands after it. An Acquire may exceed the
+// room that is left, or a large one would never fit.
+//
+// A session puts its releases first, and they stay, because its later batches must not take effect before
+// them. Only a faulty peer exceeds protocol.MaxBatchCommands.
+func truncate(b *statemachine.Batch, room int) (truncated bool) {
 	for i, c := range b.Commands {
-		left := &r.others
-		if isAcquire(c) {
-			left = &r.acquires
-		}
-		if *left <= 0 {
+		if i == protocol.MaxBatchCommands || isAcquire(c) && room <= 0 {
 			b.Commands = append(b.Commands[:i], statemachine.Drop{Commands: uint16(len(b.Commands) - i)})
 			return true
 		}
-		*left -= protocol.CommandBytes(c)
+		if isAcquire(c) {
+			room -= protocol.CommandBytes(c)
+		}
 	}
 	return false
 }
@@ -207,11 +208,11 @@ func (s *Server) Local(node statemachine.NodeID) protocol.LocalReplicas {
 // Propose implements protocol.LocalReplicas. It decodes a batch only if that may have to be truncated,
 // and otherwise assumes that it has acquires.
 func (l *localReplicas) Propose(group statemachine.GroupID, data []byte, _ time.Duration, report func(error)) {
-	l.senders[group-1].submit(maphash.Bytes(l.s.seed, data), func(r room) entry {
+	l.senders[group-1].submit(maphash.Bytes(l.s.seed, data), func(room int) entry {
 		e := entry{acquires: true, offered: len(data)}
-		if len(data) > r.acquires {
+		if len(data) > room {
 			batch, _ := statemachine.DecodeBatch(data) // this process has encoded it
-			truncate(&batch, r)
+			truncate(&batch, room)
 			e.acquires = hasAcquires(batch)
 			data = reencode(batch)
 		}

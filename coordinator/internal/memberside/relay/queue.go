@@ -20,22 +20,23 @@ import (
 // Each tenant has a window in each group; see windowSizer. The window applies separately to the entries
 // with acquires and to all others, so that no renewal or release waits for room that acquires have taken.
 //
-// Acquires never wait here. Their batch also renews its session, and the group would ignore it if a later
+// Acquires never wait for room. Their batch also renews its session, and the group would ignore it if a later
 // one passed it. The member instead truncates the batch; see statemachine.Drop. The session then keeps its
 // acquires in its own process, where they can be withdrawn at no cost, and sends them as it receives
 // credit. A process that ignores this gains nothing, because its batches are truncated again.
 //
-// The other entries do wait if they exceed the window, and the tenant's processes take turns.
+// The other entries do wait if they exceed the window, and so do any behind them. The tenant's processes
+// then take turns.
 
 const (
 	// acquirePercent is the part of its window that a tenant's acquires may fill. Credit is given up to
 	// 100. The rest is for sessions that send without it, such as one that rarely locks.
 	acquirePercent = 150
-	// minReleaseBytes is the room for releases that every batch has.
-	minReleaseBytes = 512
-	// renewalBytes is what each process adds to the window for entries without acquires. It is a quarter
-	// of a renewal, so thousands of holders can all renew within four commits, however small the window is.
-	renewalBytes = 16
+	// renewalBytes is what each process adds to the window for entries without acquires. It is room for two
+	// renewals. When a disk turns slow, thousands of holders cannot wait for the window to grow.
+	renewalBytes = 128
+	// copyCommits is how long a proposed entry is taken to be slow and not lost, in base latencies.
+	copyCommits = 3
 
 	// minCredit keeps the header of a batch small in comparison with its commands.
 	minCredit = 2 << 10
@@ -83,14 +84,19 @@ type queue struct {
 type sender struct {
 	q *queue
 
-	waiting    []entry
-	inProgress int // entries that wait or have no outcome yet
+	waiting  []entry
+	proposed []proposal // those without an outcome
 
-	onCredit func(protocol.Credit) // set while the sender is in queue.asking
-	waited   bool                  // for the credit that it has requested
-	credit   int                   // the bytes of its last credit
-	reserved int                   // the room that is still reserved for that
-	expiry   *time.Timer           // ends that reservation
+	onCredit     func(protocol.Credit) // set while the sender is in queue.asking
+	waitingSince time.Time             // zero if its request for credit need not wait
+	credit       int                   // the bytes of its last credit
+	reserved     int                   // the room that is still reserved for that
+	expiry       *time.Timer           // ends that reservation
+}
+
+type proposal struct {
+	id uint64
+	at time.Time
 }
 
 // An entry is a log entry that has not been proposed yet.
@@ -102,9 +108,6 @@ type entry struct {
 	// propose must not block, and must call done once.
 	propose func(done func(error))
 }
-
-// room is the number of bytes that a batch may have for each kind of command.
-type room struct{ acquires, others int }
 
 func newScheduler(electionTimeout time.Duration, logBytes func() uint64) *scheduler {
 	return &scheduler{logBytes: logBytes, sizer: windowSizer{electionTimeout: electionTimeout}, queues: map[queueKey]*queue{}}
@@ -141,23 +144,17 @@ func (s *sender) close() {
 	q.senders--
 }
 
-// submit calls build with the present room, and proposes the result in its turn. It returns false
-// instead if the sender has too many entries, or if one with the same id is still waiting. A process
+// submit calls build with the present room for acquires, and proposes the result in its turn. It returns false
+// instead if the sender has too many entries, or if one with the same id is still on its way. A process
 // resends whatever takes long, and the copies would make its later entries take longer still.
-func (s *sender) submit(id uint64, build func(room) entry) bool {
+func (s *sender) submit(id uint64, build func(room int) entry) bool {
 	q := s.q
 	q.sched.mu.Lock()
 	defer q.serveAndUnlock()
-	isCopy := slices.ContainsFunc(s.waiting, func(e entry) bool { return e.id == id })
-	if isCopy || s.inProgress >= wire.MaxProposals {
+	if len(s.waiting)+len(s.proposed) >= wire.MaxProposals || s.isCopy(id) {
 		return false
 	}
-	window := q.window()
-	r := room{acquires: window*acquirePercent/100 - q.acquireBytes, others: minReleaseBytes}
-	if len(q.turns) == 0 {
-		r.others = max(r.others, window-q.otherBytes)
-	}
-	e := build(r)
+	e := build(q.window()*acquirePercent/100 - q.acquireBytes)
 	e.id = id
 	if e.offered > 0 {
 		s.endReservation(e.offered)
@@ -165,12 +162,17 @@ func (s *sender) submit(id uint64, build func(room) entry) bool {
 	if e.acquires {
 		q.count(&q.acquireBytes, e.bytes)
 	}
-	s.inProgress++
 	s.waiting = append(s.waiting, e)
 	if len(s.waiting) == 1 {
 		q.turns = append(q.turns, s)
 	}
 	return true
+}
+
+func (s *sender) isCopy(id uint64) bool {
+	isWaiting := func(e entry) bool { return e.id == id }
+	isRecent := func(p proposal) bool { return p.id == id && time.Since(p.at) < copyCommits*s.q.sched.sizer.base }
+	return slices.ContainsFunc(s.waiting, isWaiting) || slices.ContainsFunc(s.proposed, isRecent)
 }
 
 // requestCredit implements protocol.Member.RequestCredit. A repeated request keeps its position.
@@ -180,7 +182,10 @@ func (s *sender) requestCredit(onCredit func(protocol.Credit)) {
 	defer q.serveAndUnlock()
 	s.endReservation(0)
 	if s.onCredit == nil {
-		s.waited = len(q.asking) > 0 || q.freeCredit() <= 0
+		s.waitingSince = time.Time{}
+		if len(q.asking) > 0 || q.freeCredit() <= 0 {
+			s.waitingSince = time.Now()
+		}
 		q.asking = append(q.asking, s)
 	}
 	s.onCredit = onCredit
@@ -234,6 +239,7 @@ func (q *queue) nextProposal() func() {
 		q.count(counter, e.bytes)
 	}
 	start := time.Now()
+	s.proposed = append(s.proposed, proposal{e.id, start})
 	written := sched.logBytes()
 	load := sched.load
 	sample := sched.sizer.begin(start, q.load(), load-q.load())
@@ -246,7 +252,8 @@ func (q *queue) nextProposal() func() {
 		defer q.serveAndUnlock()
 		sample.load = max(load, sched.load)
 		sched.sizer.end(time.Now(), sample)
-		s.inProgress--
+		i := slices.Index(s.proposed, proposal{e.id, start})
+		s.proposed = slices.Delete(s.proposed, i, i+1)
 		q.count(counter, -e.bytes)
 	}
 	return func() { e.propose(done) }
@@ -262,7 +269,10 @@ func (q *queue) nextCredit() func() {
 	share := min(q.freeCredit(), q.window()/len(q.asking))
 	q.asking = q.asking[1:]
 	sizer := &q.sched.sizer
-	credit := protocol.Credit{Bytes: max(share, minCredit), Busy: s.waited, Latency: max(sizer.target(1), sizer.slowest)}
+	credit := protocol.Credit{Bytes: max(share, minCredit), Latency: sizer.slowest}
+	if !s.waitingSince.IsZero() {
+		credit.Waited = time.Since(s.waitingSince)
+	}
 	s.credit = credit.Bytes
 	s.reserved = max(int(q.creditUse*float64(s.credit)), minReservation)
 	q.reserved += s.reserved

@@ -32,12 +32,12 @@ func (f *schedulerFixture) sender(tenant string) *sender {
 }
 
 // submit submits an entry, and returns the room that it had.
-func (f *schedulerFixture) submit(s *sender, id uint64, e entry) (had room) {
+func (f *schedulerFixture) submit(s *sender, id uint64, e entry) (had int) {
 	e.propose = func(done func(error)) {
 		f.proposed = append(f.proposed, id)
 		f.pending = append(f.pending, done)
 	}
-	s.submit(id, func(r room) entry {
+	s.submit(id, func(r int) entry {
 		had = r
 		return e
 	})
@@ -67,10 +67,9 @@ func TestScheduler_AcquiresHoldUpOnlyAcquiresOfTheirQueue(t *testing.T) {
 		empty := f.submit(s, 1, manyAcquires)
 		s.close()
 		full := f.submit(f.sender("a"), 2, renewal)
-		require.Negative(t, full.acquires, "after reconnecting")
-		require.Equal(t, empty.others, full.others)
-		require.Equal(t, empty, f.submit(f.sender("b"), 3, manyAcquires), "another tenant")
-		require.Equal(t, empty, f.submit(f.newSender(fair.Tenant{Client: "a"}, 2), 4, manyAcquires), "another group")
+		require.Negative(t, full, "after reconnecting")
+		require.Equal(t, empty, f.submit(f.sender("b"), 3, entry{bytes: 1}), "another tenant")
+		require.InDelta(t, empty, f.submit(f.newSender(fair.Tenant{Client: "a"}, 2), 4, manyAcquires), 2, "another group")
 		require.Equal(t, []uint64{1, 2, 3, 4}, f.proposed)
 	})
 }
@@ -82,7 +81,7 @@ func TestScheduler_ProcessesTakeTurnsWithoutCopies(t *testing.T) {
 			f.submit(busy, id, manyReleases)
 		}
 		f.submit(closed, 4, manyAcquires)
-		require.Equal(t, minReleaseBytes, f.submit(holder, 5, renewal).others)
+		f.submit(holder, 5, renewal)
 		closed.close()
 		require.Equal(t, []uint64{1}, f.proposed)
 		for len(f.pending) > 0 {
@@ -93,13 +92,25 @@ func TestScheduler_ProcessesTakeTurnsWithoutCopies(t *testing.T) {
 	})
 }
 
-func TestScheduler_ManyHoldersRenewWithinFourCommits(t *testing.T) {
+func TestScheduler_ProposesCopyOnlyOfOverdueEntry(t *testing.T) {
+	runScheduler(t, func(t *testing.T, f *schedulerFixture) {
+		f.sizer.base = time.Second
+		s := f.sender("a")
+		for range copyCommits + 1 {
+			f.submit(s, 1, renewal)
+			time.Sleep(time.Second)
+		}
+		require.Len(t, f.proposed, 2)
+	})
+}
+
+func TestScheduler_ManyHoldersRenewAtOnce(t *testing.T) {
 	runScheduler(t, func(t *testing.T, f *schedulerFixture) {
 		const holders = 4000
 		for range holders {
 			f.submit(f.sender("a"), 1, renewal)
 		}
-		require.Greater(t, len(f.proposed), holders/4)
+		require.Len(t, f.proposed, holders)
 	})
 }
 
@@ -107,19 +118,20 @@ func TestScheduler_GivesCreditOnlyForFreeRoom(t *testing.T) {
 	runScheduler(t, func(t *testing.T, f *schedulerFixture) {
 		s := f.sender("a")
 		f.ask(s)
-		require.Equal(t, protocol.Credit{Bytes: minWindow, Latency: time.Second / targetDivisor}, <-f.credits)
+		require.Equal(t, protocol.Credit{Bytes: minWindow}, <-f.credits)
 		f.submit(s, 1, manyAcquires)
 		for range cap(f.credits) {
 			s := f.sender("a")
 			f.ask(s)
 			f.ask(s)
 		}
+		time.Sleep(time.Second)
 		require.Empty(t, f.credits)
 		f.finish()
 		require.Len(t, f.credits, minWindow/minCredit)
 		time.Sleep(3 * time.Second)
 		require.Len(t, f.credits, cap(f.credits), "unused credit holds up the later processes")
-		require.True(t, (<-f.credits).Busy)
+		require.Equal(t, time.Second, (<-f.credits).Waited)
 	})
 }
 
@@ -155,6 +167,7 @@ func TestWindowSizer_FollowsTheDisk(t *testing.T) {
 		require.LessOrEqual(t, w.window(now, 0), phase.most, phase.name)
 	}
 	require.Equal(t, minWindow, w.window(now, w.limit), "the others use the whole limit")
+	require.Equal(t, minWindow/2, w.window(now, w.limit+shortBacklog), "they exceed it")
 }
 
 func TestWindowSizer_LateEntry(t *testing.T) {
@@ -177,17 +190,13 @@ func TestWindowSizer_LateEntry(t *testing.T) {
 
 func TestTruncate_KeepsWhatHasRoom(t *testing.T) {
 	commands := []sm.Command{sm.Release{Seq: 1}, sm.Cancel{Seq: 2}, acquire(3, "a"), acquire(4, "b")}
-	for r, kept := range map[room]int{
-		{acquires: 999, others: 999}: 4,
-		{acquires: 1, others: 999}:   3,
-		{acquires: 0, others: 999}:   2,
-		{acquires: 999, others: 1}:   1,
-	} {
+	for r, kept := range map[int]int{999: 4, 1: 3, 0: 2} {
 		b := sm.Batch{Commands: slices.Clone(commands)}
 		want := slices.Clone(commands[:kept])
 		if truncate(&b, r) {
 			want = append(want, sm.Drop{Commands: uint16(len(commands) - kept)})
 		}
-		require.Equal(t, want, b.Commands, "%+v", r)
+		require.Equal(t, want, b.Commands, "room for %d bytes", r)
 	}
+	require.True(t, truncate(&sm.Batch{Commands: slices.Repeat(commands[:1], protocol.MaxBatchCommands+1)}, 0))
 }

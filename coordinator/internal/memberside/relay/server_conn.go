@@ -67,6 +67,7 @@ type serverConn struct {
 
 	unsubscribe   map[statemachine.GroupID]func() // accessed only by the reader
 	unsent        atomic.Int64                    // estimated size of the responses not yet written
+	clusterDue    atomic.Bool                     // a timer will call queueCluster
 	clusterQueued atomic.Bool                     // a description of the cluster is in queue
 	queued        chan struct{}                   // wakes the writer after respond
 	written       wait.Signal                     // broadcast after each write

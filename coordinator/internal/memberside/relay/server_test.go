@@ -547,6 +547,22 @@ func TestServer_PushesLatestCluster(t *testing.T) {
 }
 
 // A later version could add a condition to a revocation. Ignoring it would revoke the wrong lease.
+func TestServer_PacesDescriptionsForClients(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connect(victim)
+		f.server.clusterLimit.ReserveN(time.Now(), clustersPerSecond) // as if other clients came first
+		cluster := f.cluster.Config
+		for range 3 {
+			cluster.Version++
+			cluster.Recovering = !cluster.Recovering
+			f.server.SetCluster(cluster)
+			f.equal("descriptions at once", len(c.take()), 0)
+		}
+		time.Sleep(time.Second)
+		f.equal("descriptions", c.take(), []any{cluster})
+	})
+}
+
 func TestServer_RefusesUnsupportedRequestAndKeepsConnection(t *testing.T) {
 	run(t, func(f *fixture) {
 		stream, _ := f.hello(transport.Identity{Client: "ops", Admin: true}, wire.Hello{})

@@ -6,10 +6,10 @@ import (
 )
 
 const (
-	// minWindow is the window of a queue under any load, in bytes. It holds about 200 acquires.
+	// minWindow is the window of a queue while there is no limit, in bytes. It holds about 200 acquires.
 	minWindow = 8 << 10
 	// maxLimit bounds what a disk that suddenly becomes slow has to work off.
-	maxLimit = 4 << 20
+	maxLimit = 2 << 20
 	// shortBacklog is the number of bytes up to which a backlog is never taken for the cause of a delay.
 	shortBacklog = 32 << 10
 
@@ -53,11 +53,16 @@ type sample struct {
 }
 
 // window returns the window of a queue: minWindow, and half of what the load of the others leaves.
+//
+// Twenty tenants in four groups would have 640 KiB with minWindow alone. So that part shrinks in
+// proportion as the others exceed the limit.
 func (w *windowSizer) window(now time.Time, others int) int {
 	if now.Sub(w.usedAt) > limitLifetime*w.electionTimeout {
 		w.limit = 0
 	}
-	return minWindow + max(0, w.limit-others)/2
+	const allowedExcess = shortBacklog / 2
+	least := max(1, minWindow*allowedExcess/max(allowedExcess, others-w.limit))
+	return least + max(0, w.limit-others)/2
 }
 
 // target returns the acceptable latency for a member that has proposed the given part of the backlog.
@@ -102,6 +107,9 @@ func (w *windowSizer) end(now time.Time, s sample) {
 		// One prompt entry proves nothing. When a long write ends, the first new entry is written alone,
 		// and all others wait for the next long write.
 		growth := min(target.Seconds()/w.slowest.Seconds(), maxGrowth)
+		if w.slowest <= 2*w.base+w.base/8 { // the entries have only waited for the sync in progress
+			growth = maxGrowth
+		}
 		w.limit = min(max(w.limit, int(growth*float64(s.needed))), maxLimit)
 	}
 }

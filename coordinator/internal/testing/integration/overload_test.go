@@ -45,7 +45,9 @@ func newLoadedCluster(t *testing.T, members int, opts ...locktest.Option) *loade
 	})
 	disks := harness.Prepare(func(node int, p *testcluster.Process) {
 		busy := make(chan struct{}, 1)
+		applyFaults := p.Env.OnLogWrite
 		p.Env.OnLogWrite = func(bytes int) {
+			applyFaults(bytes)
 			if bytes == 0 {
 				return
 			}
@@ -193,6 +195,24 @@ func TestOverload_FirstBurstCostsNoLease(t *testing.T) {
 			require.Greater(t, rate, 0.7*bytesPerSecond, "metadata alone")
 		})
 	}
+}
+
+func TestOverload_BurstOnNarrowLinkCostsNoLease(t *testing.T) {
+	testutil.Integration(t)
+	synctest.Test(t, func(t *testing.T) {
+		c := newLoadedCluster(t, 3)
+		callers := c.addCallers(t, 1)
+		for _, n := range c.Nodes() {
+			c.Limit(callers[0].ID(), n.ID(), 125_000)
+		}
+		impatient := harness.Go(func() error {
+			time.Sleep(time.Second)
+			_, err := callers[0].TryAcquire(t, "impatient")
+			return err
+		})
+		burst(t, callers, 4000, "key/", fullMetadata)
+		require.ErrorIs(t, <-impatient, coordinator.ErrUnavailable)
+	})
 }
 
 func TestOverload_ThroughputStaysNearPeak(t *testing.T) {
