@@ -1,6 +1,9 @@
 package coordinator
 
 import (
+	"context"
+	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,6 +13,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -270,5 +274,36 @@ func TestGroup_RevokesBeforePublishingRenewal(t *testing.T) {
 		require.ErrorIs(t, lease.Err(), ErrRevoked)
 		require.Equal(t, before, atLoss)
 		require.Greater(t, g.lastRenewal.Load(), before)
+	})
+}
+
+func TestGroup_BacklogElsewhereHoldsUpOnlyAcquires(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		ttl := protocol.MinTTL(protocol.MinElectionTimeout)
+		lease, err := c.Acquire(t.Context(), key1, WithTTL(ttl))
+		require.NoError(t, err)
+		defer lease.ReleaseAsync()
+		groups := c.view().groups
+		groups[1].backlogSource.Store(1)
+
+		// The acquires exceed what a session may send without credit.
+		const calls = 50
+		b.setFault(1, func(apply func(), _ func(error)) { time.AfterFunc(time.Millisecond, apply) })
+		metadata := WithMetadata(strings.Repeat("m", statemachine.MaxMetadataBytes))
+		results := make(chan error, calls)
+		for i := range calls {
+			go func() {
+				results <- c.Do(t.Context(), fmt.Sprint("{", key1, "}", i), func(context.Context, *Lease) error { return nil }, metadata)
+			}()
+		}
+		time.Sleep(2 * ttl)
+		require.NoError(t, lease.Err())
+		_, err = c.TryAcquire(t.Context(), key1)
+		require.ErrorIs(t, err, ErrUnavailable)
+		require.ErrorContains(t, err, "group 1 is overloaded")
+
+		groups[1].inputs.Wake() // it then finds that it has no backlog
+		time.Sleep(ttl / 10)
+		require.Len(t, results, calls)
 	})
 }

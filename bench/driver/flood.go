@@ -57,7 +57,7 @@ type floodShape struct{ clients, goroutines, leases int }
 var floodShapes = map[Flood]floodShape{
 	FloodAcquires:    {clients: 30, goroutines: 200},
 	FloodReads:       {clients: 100, goroutines: 200},
-	FloodWatches:     {clients: 30, goroutines: 500},
+	FloodWatches:     {clients: 30, goroutines: 130}, // within the default quota on one member
 	FloodConnections: {clients: 200, goroutines: 1},
 	FloodLists:       {clients: 30, goroutines: 20, leases: 300},
 	FloodAttaches:    {clients: 20, leases: 2500},

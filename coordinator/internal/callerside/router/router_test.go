@@ -659,3 +659,18 @@ func TestRouter_StandbyPassesOverDeadMember(t *testing.T) {
 		})
 	}
 }
+
+// G5: only a renewal waits, and the process makes the same calls as a group's goroutine does.
+func TestRoute_RenewalLeavesFrozenMemberInTime(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.start("n1:1")
+		f.freeze(1)
+		validUntil := time.Now().Add(protocol.MinTTL(election) * 65 / 100)
+		for attempt := 1; time.Until(validUntil) > election/2; attempt++ {
+			f.route().Propose(session.Send{Attempt: attempt, Retry: attempt > 1, Renewal: true, Timeout: election / 2, Validity: time.Until(validUntil)})
+			f.route().SetWaiting(false, true)
+			sleep(election / 2)
+		}
+		equal(f, "has left", f.route().Status().Via != 1, true)
+	})
+}

@@ -112,7 +112,7 @@ type round struct {
 	started   map[statemachine.NodeID]time.Time // the zero time once the member has passed
 	best      statemachine.NodeID
 	bestRank  rank
-	settleAt  time.Time // when to stop waiting for a member that is better than best
+	endAt     time.Time // when to stop waiting for a member that is better than best
 	keepUntil time.Time // the current member may take at least until then
 	unreadyAt time.Time
 	seedsAt   time.Time
@@ -156,8 +156,8 @@ func (s *selector) withinLease(now time.Time, wait time.Duration) time.Duration 
 	if s.demand == demandNone || !now.Before(s.validUntil) {
 		return wait
 	}
-	spare := s.validUntil.Sub(now) - s.election - (dialRoundTrips+1)*s.view.roundTrip
-	return min(wait, max(spare/validityDivisor, s.elections(grace)))
+	slack := s.validUntil.Sub(now) - s.election - (dialRoundTrips+1)*s.view.roundTrip
+	return min(wait, max(slack/validityDivisor, s.elections(grace)))
 }
 
 func (s *selector) enter(now time.Time, next state) {
@@ -214,7 +214,7 @@ func (s *selector) propose(now time.Time, send session.Send) bool {
 // dial within one renewal interval. A retry restarts the count, so the dials stop
 // if they overload the members.
 func (s *selector) keepStandby() {
-	hasTurn := s.renewals%renewalsPerStandby == int(s.jitter*renewalsPerStandby)
+	hasTurn := s.renewals >= 0 && s.renewals%renewalsPerStandby == int(s.jitter*renewalsPerStandby)
 	s.renewals++
 	if !hasTurn || s.view.isMember || s.standby() >= 0 {
 		return
@@ -256,7 +256,7 @@ func (s *selector) passed(now time.Time, id statemachine.NodeID, r rank) {
 	if r > s.round.bestRank {
 		s.round.best = id
 		s.round.bestRank = r
-		s.round.settleAt = now.Add(s.withinLease(now, wait))
+		s.round.endAt = now.Add(s.withinLease(now, wait))
 	} else if r == s.round.bestRank && id == s.view.current.id {
 		s.round.best = id
 	}
@@ -289,10 +289,18 @@ func (s *selector) step(now time.Time, v view) actions {
 
 // due reports whether the time at has come. If not, it asks for a step then.
 func (s *selector) due(now, at time.Time) bool {
-	if now.Before(at) && (s.out.next.IsZero() || at.Before(s.out.next)) {
+	if now.Before(at) {
+		s.stepAt(at)
+		return false
+	}
+	return true
+}
+
+// stepAt asks for a step no later than at.
+func (s *selector) stepAt(at time.Time) {
+	if s.out.next.IsZero() || at.Before(s.out.next) {
 		s.out.next = at
 	}
-	return !now.Before(at)
 }
 
 // stepFaults handles the faults that all clients of a member see at the same moment.
@@ -387,13 +395,14 @@ func (s *selector) stepReturning(now time.Time) {
 }
 
 func (s *selector) stepSearching(now time.Time) {
-	if s.round.bestRank != rankNone && s.maySettle(now) {
+	if s.round.bestRank != rankNone && s.mayEnd(now) {
 		s.useBest(now)
 		return
 	}
-	for s.due(now, s.round.unreadyAt) { // repeats, because a read can make the route ready meanwhile
+	if s.due(now, s.round.unreadyAt) { // repeats, because a read can make the route ready meanwhile
 		s.out.unready = true
 		s.round.unreadyAt = now.Add(protocol.ResponseTimeout(s.election))
+		s.stepAt(s.round.unreadyAt)
 	}
 	if s.round.bestRank == rankStable {
 		return
@@ -405,33 +414,35 @@ func (s *selector) stepSearching(now time.Time) {
 		}
 		s.check(now, c.id)
 	}
-	for s.mayCheck(now, costDial) && s.due(now, s.round.seedsAt) {
+	if s.mayCheck(now, costDial) && s.due(now, s.round.seedsAt) {
 		s.out.dialSeeds = true
 		s.round.seedsAt = now.Add(s.elections(callPatience))
+		s.stepAt(s.round.seedsAt)
 	}
 }
 
-// maySettle reports whether the search may end with the best member so far.
+// mayEnd reports whether the search may end with the best member so far.
 //
 // A member that is sending a session's state is kept in any case. Suppose that a process with 60,000
 // leases attaches to member A over a slow link. The state takes seconds, and the answer to the check waits behind it, so
 // B passes first. If the route switched, B would send the state too, and would lose to C for the same
 // reason. Every member would keep copying the session, and no renewal would be confirmed in time.
-func (s *selector) maySettle(now time.Time) bool {
+func (s *selector) mayEnd(now time.Time) bool {
 	current := s.view.current
 	switch {
 	case s.round.bestRank == rankStable && s.round.best == current.id:
 		return true
 	case s.view.receiving:
-		return s.due(now, now.Add(s.elections(grace))) // no input reports the end
+		s.stepAt(now.Add(s.elections(grace))) // no input reports the end
+		return false
 	case s.round.bestRank != rankStable:
-		return s.due(now, s.round.settleAt)
+		return s.due(now, s.round.endAt)
 	case s.cost(current) != costCurrent || current.silent:
 		return true
 	case current.local && s.rank == rankNone:
-		return s.due(now, s.round.settleAt.Add(s.elections(startupGrace)))
+		return s.due(now, s.round.endAt.Add(s.elections(startupGrace)))
 	}
-	return s.due(now, s.round.settleAt) && s.due(now, s.round.keepUntil)
+	return s.due(now, s.round.endAt) && s.due(now, s.round.keepUntil)
 }
 
 // cost is the order in which a search checks the members.

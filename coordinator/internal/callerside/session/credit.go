@@ -84,8 +84,11 @@ func (s *Session) BacklogSource(now clock.Instant) statemachine.GroupID {
 // however. The session therefore uses at most twice as much as the last time, and less if the request has
 // spent long on the link.
 func (s *Session) Credit(c protocol.Credit, now clock.Instant) {
+	if s.flow.askedAt == never {
+		return // a second answer, from a member that the process has left
+	}
 	const maxGrowth = 2
-	onLink := max(0, now.Sub(min(s.flow.askedAt, now))-c.Waited)
+	onLink := max(0, now.Sub(s.flow.askedAt)-c.Waited)
 	growth := min((s.cfg.Attempt/linkDivisor).Seconds()/onLink.Seconds(), maxGrowth)
 	s.flow.maxCredit = min(max(int(growth*float64(s.flow.maxCredit)), freeBytes), c.Bytes)
 	s.flow.credit = s.flow.maxCredit

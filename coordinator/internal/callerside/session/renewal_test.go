@@ -3,6 +3,7 @@ package session
 import (
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -16,7 +17,7 @@ import (
 )
 
 // A member delays, loses, reorders and truncates batches, withholds credit, and replaces events with state
-// copies. The test judges the session only by its effects, so the rules also bind any later mechanism:
+// copies. The test takes all times from the effects of the session, so the rules also bind any later mechanism:
 //
 //   - G3: validity counts from the time at which the last applied batch first left the session.
 //   - G5: while it holds a lease, the session sends something in every quarter of the TTL.
@@ -33,6 +34,7 @@ func TestSession_RenewsWhateverTheMemberDoes(t *testing.T) {
 			lastRef       Ref
 			firstSend     = map[statemachine.BatchNumber]clock.Instant{}
 		)
+		deliveries := rng.IntN(20) // of 40 steps
 		flush := func() {
 			if s.Leases() > 0 {
 				require.LessOrEqual(t, now.Sub(lastSend), ttl/4, "G5")
@@ -50,6 +52,9 @@ func TestSession_RenewsWhateverTheMemberDoes(t *testing.T) {
 				if len(decode(t, self, send.Data).Commands) == 0 && s.flow.askedAt != never {
 					withoutCredit++
 				}
+			}
+			for _, f := range s.batcher.Inflight() {
+				require.Equal(t, firstSend[f.Number], f.FirstSend, "G3, if this batch is applied next")
 			}
 			if renewed, ok := s.LastRenewal(); ok {
 				require.Equal(t, firstSend[machine.SessionState(self).LastBatch], renewed, "G3")
@@ -73,7 +78,9 @@ func TestSession_RenewsWhateverTheMemberDoes(t *testing.T) {
 			switch action := rng.IntN(40); {
 			case action < 2:
 				lastRef++
-				s.Acquire(lastRef, waitFor(fmt.Sprint(lastRef), ttl), now)
+				r := waitFor(fmt.Sprint(lastRef), ttl)
+				r.Metadata = strings.Repeat("m", rng.IntN(2)*statemachine.MaxMetadataBytes) // large batches have their own retries
+				s.Acquire(lastRef, r, now)
 			case action == 2:
 				s.Release(1+Ref(rng.IntN(int(lastRef)+1)), now)
 			case action == 3:
@@ -82,7 +89,7 @@ func TestSession_RenewsWhateverTheMemberDoes(t *testing.T) {
 				network = nil
 			case action == 5:
 				s.Resend(now)
-			case action < 25 && len(network) > 0:
+			case action <= 6+deliveries && len(network) > 0:
 				i := rng.IntN(len(network))
 				deliver(network[i])
 				network = append(network[:i], network[i+1:]...)

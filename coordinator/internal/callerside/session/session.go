@@ -304,6 +304,7 @@ func (s *Session) Resend(now clock.Instant) {
 	s.expire(now)
 	s.batcher.ForgetRoundTrip()
 	s.flow.askedAt = never // a request for credit may be lost too
+	s.flow.maxCredit = 0
 	for _, f := range s.inflight() {
 		s.attempt(f, now, false)
 	}

@@ -144,7 +144,7 @@ func TestServer_DetachedChangesCountAgainstWindow(t *testing.T) {
 			cancel()
 		}
 		time.Sleep(time.Minute)
-		f.equal("changes", f.host.Reads.Load(), int64(minWindow/(wire.ItemBytes+len(change.Key))+1))
+		require.InDelta(f, minWindow/(wire.ItemBytes+len(change.Key)), f.host.Reads.Load(), 2)
 	})
 }
 

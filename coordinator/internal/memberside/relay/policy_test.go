@@ -71,6 +71,13 @@ func TestPolicy_DeniesOnlyTheRequest(t *testing.T) {
 	})
 }
 
+func TestPolicy_AppliesToTruncatedBatch(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.setPolicy(policy.Policy{Name: "app"})
+		f.equal("grants", f.connect(victim).countGrants(protocol.MaxBatchCommands), 0)
+	})
+}
+
 func TestPolicy_AppliesOnlyToClients(t *testing.T) {
 	run(t, func(f *fixture) {
 		denied := func(c *client) bool { return c.query(tagged("a")).Denied != "" }

@@ -85,7 +85,7 @@ type sender struct {
 	q *queue
 
 	waiting  []entry
-	proposed []proposal // those without an outcome
+	proposed []proposedEntry // those without an outcome
 
 	onCredit     func(protocol.Credit) // set while the sender is in queue.asking
 	waitingSince time.Time             // zero if its request for credit need not wait
@@ -94,7 +94,7 @@ type sender struct {
 	expiry       *time.Timer           // ends that reservation
 }
 
-type proposal struct {
+type proposedEntry struct {
 	id uint64
 	at time.Time
 }
@@ -171,7 +171,7 @@ func (s *sender) submit(id uint64, build func(room int) entry) bool {
 
 func (s *sender) isCopy(id uint64) bool {
 	isWaiting := func(e entry) bool { return e.id == id }
-	isRecent := func(p proposal) bool { return p.id == id && time.Since(p.at) < copyCommits*s.q.sched.sizer.base }
+	isRecent := func(p proposedEntry) bool { return p.id == id && time.Since(p.at) < copyCommits*s.q.sched.sizer.base }
 	return slices.ContainsFunc(s.waiting, isWaiting) || slices.ContainsFunc(s.proposed, isRecent)
 }
 
@@ -239,7 +239,7 @@ func (q *queue) nextProposal() func() {
 		q.count(counter, e.bytes)
 	}
 	start := time.Now()
-	s.proposed = append(s.proposed, proposal{e.id, start})
+	s.proposed = append(s.proposed, proposedEntry{e.id, start})
 	written := sched.logBytes()
 	load := sched.load
 	sample := sched.sizer.begin(start, q.load(), load-q.load())
@@ -252,7 +252,7 @@ func (q *queue) nextProposal() func() {
 		defer q.serveAndUnlock()
 		sample.load = max(load, sched.load)
 		sched.sizer.end(time.Now(), sample)
-		i := slices.Index(s.proposed, proposal{e.id, start})
+		i := slices.Index(s.proposed, proposedEntry{e.id, start})
 		s.proposed = slices.Delete(s.proposed, i, i+1)
 		q.count(counter, -e.bytes)
 	}

@@ -89,6 +89,7 @@ func TestScheduler_ProcessesTakeTurnsWithoutCopies(t *testing.T) {
 		}
 		require.Equal(t, []uint64{1, 2, 5, 3}, f.proposed)
 		require.Zero(t, f.load)
+		require.Empty(t, busy.proposed)
 	})
 }
 
@@ -116,7 +117,12 @@ func TestScheduler_ManyHoldersRenewAtOnce(t *testing.T) {
 
 func TestScheduler_GivesCreditOnlyForFreeRoom(t *testing.T) {
 	runScheduler(t, func(t *testing.T, f *schedulerFixture) {
-		s := f.sender("a")
+		s, gone := f.sender("a"), f.sender("a")
+		f.ask(gone)
+		<-f.credits
+		gone.close()
+		require.Zero(t, s.q.reserved)
+		s.q.creditUse = 1
 		f.ask(s)
 		require.Equal(t, protocol.Credit{Bytes: minWindow}, <-f.credits)
 		f.submit(s, 1, manyAcquires)
@@ -198,5 +204,7 @@ func TestTruncate_KeepsWhatHasRoom(t *testing.T) {
 		}
 		require.Equal(t, want, b.Commands, "room for %d bytes", r)
 	}
-	require.True(t, truncate(&sm.Batch{Commands: slices.Repeat(commands[:1], protocol.MaxBatchCommands+1)}, 0))
+	tooMany := sm.Batch{Commands: slices.Repeat(commands[:1], protocol.MaxBatchCommands+2)}
+	require.True(t, truncate(&tooMany, 0))
+	require.Equal(t, []sm.Command{sm.Drop{Commands: 2}}, tooMany.Commands[protocol.MaxBatchCommands:])
 }

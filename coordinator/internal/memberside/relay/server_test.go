@@ -535,11 +535,16 @@ func TestServer_PushesLatestCluster(t *testing.T) {
 		synctest.Wait()
 		for range 100 {
 			cluster.Version++
+			cluster.Recovering = !cluster.Recovering
 			f.server.SetCluster(cluster)
 		}
+		synctest.Wait()
 		close(host.resume)
 		f.equal("pushes", c.take(), []any{cluster})
 		cluster.Version++
+		f.server.SetCluster(cluster)
+		f.equal("pushes for a new version alone", len(c.take()), 0)
+		cluster.Recovering = true
 		f.server.SetCluster(cluster)
 		f.equal("next push", c.take(), []any{cluster})
 		f.equal("welcome", f.connect(attacker).Cluster, cluster)

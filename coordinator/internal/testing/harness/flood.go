@@ -28,7 +28,7 @@ func FloodCancels(ctx context.Context, from *transport.Endpoint, address string,
 		return
 	}
 	batch := statemachine.Batch{Session: math.MaxUint32, Owner: secret.Owner()}
-	for range statemachine.MaxCommands {
+	for range protocol.MaxBatchCommands {
 		batch.Commands = append(batch.Commands, statemachine.Cancel{Seq: math.MaxUint64})
 	}
 	for {
