@@ -23,7 +23,7 @@ const (
 	excessBurst     = 500
 
 	// The limit on the time for a tenant's large reads, for each slot of Server.evaluating; see chargeRead.
-	readTimePerSecond = 40 * time.Millisecond
+	readTimePerSecond = 80 * time.Millisecond
 	readTimeBurst     = readTimePerSecond
 )
 
