@@ -188,7 +188,7 @@ func (rt *Route) SetWaiting(requests, proposals bool) {
 		rt.input(func(s *selector, _ time.Time) { s.demand = demandCall })
 		rt.expectResponse()
 	} else if !proposals {
-		rt.input(func(s *selector, _ time.Time) { s.demand = demandNone })
+		rt.input((*selector).confirmed)
 	}
 }
 

@@ -653,6 +653,7 @@ func TestRouter_StandbyPassesOverDeadMember(t *testing.T) {
 			f.start("n1:1")
 			for range renewalsPerStandby {
 				f.route().Propose(session.Send{Renewal: true, Delay: ttl / 100})
+				f.route().SetWaiting(false, false)
 				sleep(ttl / 4)
 			}
 			equal(f, "connections", f.router.Connections(), 2)

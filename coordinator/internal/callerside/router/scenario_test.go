@@ -17,7 +17,7 @@ import (
 //
 //	start [member] [unchecked] [round-trip=D]   a new route at time 0; node 1 has passed, unless unchecked
 //	node ID [connected] [silent] [unreachable] [full]
-//	call|renew [attempt=N] [validity=D] [delay=D] [times=N]
+//	call|renew [attempt=N] [validity=D] [delay=D] [times=N] [confirmed=AFTER]
 //	leader ID
 //	pass ID
 //	sleep for=D
@@ -62,6 +62,10 @@ func (s *scenario) run(line string) string {
 		send.Delay = c.Duration("delay", 0)
 		for range c.Uint("times", 1) {
 			s.printIf(!s.selector.propose(s.now, send), "skip attempt", attempt)
+			if after := c.Duration("confirmed", 0); after > 0 {
+				s.now = s.now.Add(after)
+				s.selector.confirmed(s.now)
+			}
 		}
 	case "leader":
 		s.selector.setLeader(sm.NodeID(c.UintArg(0)))

@@ -102,7 +102,9 @@ type selector struct {
 	leader      statemachine.NodeID // as last reported by the current member
 	leaderLost  bool                // it has reported none, and no search has ended since
 	batches     int                 // proposed for callers since that report
-	renewals    int                 // since the last retry
+	renewals    int                 // that were prompt
+	promptUntil time.Time           // see confirmed
+	busyUntil   time.Time           // see passed
 	returnDelay time.Duration       // between the attempts to use a better member; 0 restarts them
 	returnAt    time.Time           // of the next attempt
 }
@@ -113,6 +115,7 @@ type round struct {
 	best      statemachine.NodeID
 	bestRank  rank
 	endAt     time.Time // when to stop waiting for a member that is better than best
+	late      bool      // a late proposal has started the search
 	keepUntil time.Time // the current member may take at least until then
 	unreadyAt time.Time
 	seedsAt   time.Time
@@ -128,6 +131,8 @@ const (
 	watchInterval  = 2  // between the checks that are made because a key is watched
 	returnMargin   = 0.5
 	maxReturnDelay = 8
+	prompt         = 0.25 // a renewal or check that takes longer suggests a busy group
+	busyTime       = 10   // for which the group then counts as busy
 )
 
 const (
@@ -185,6 +190,7 @@ func (s *selector) suspect(now time.Time) {
 //
 // A client does not repeat a renewal while its leases can wait. Otherwise a member that is a second
 // late would get a copy and a check from each client in every second, which is eight times the usual load.
+// The same applies to calls while the group is busy.
 func (s *selector) propose(now time.Time, send session.Send) bool {
 	s.validUntil = time.Time{}
 	if send.Validity > 0 {
@@ -195,26 +201,37 @@ func (s *selector) propose(now time.Time, send session.Send) bool {
 		s.demand = demandCall
 		s.batches++
 	}
+	s.promptUntil = time.Time{}
 	if send.Delay > 0 && s.state == stateSteady {
-		s.keepStandby()
+		s.promptUntil = now.Add(send.Delay + s.view.roundTrip + s.elections(prompt))
 	}
 	if !send.Retry {
 		return true
 	}
-	s.renewals = -1 // no standby is dialed at the next one
 	waited := time.Duration(send.Attempt-1) * send.Timeout
-	if send.Renewal && !s.view.isMember && waited < s.withinLease(now, s.elections(maxPatience)) {
+	canWait := send.Renewal || now.Before(s.busyUntil)
+	if canWait && !s.view.isMember && waited < s.withinLease(now, s.elections(maxPatience)) {
 		return false
 	}
 	s.suspect(now)
+	s.round.late = true
 	return true
 }
 
+// confirmed reports that the session has no proposal in flight and no request that waits.
+func (s *selector) confirmed(now time.Time) {
+	s.demand = demandNone
+	if now.Before(s.promptUntil) {
+		s.keepStandby()
+	}
+	s.promptUntil = time.Time{}
+}
+
 // keepStandby dials a second member in advance. Without it, all clients of a member that exits would
-// dial within one renewal interval. A retry restarts the count, so the dials stop
-// if they overload the members.
+// dial within one renewal interval. It follows only a prompt renewal, so the dials slow down as soon as
+// they begin to overload the members.
 func (s *selector) keepStandby() {
-	hasTurn := s.renewals >= 0 && s.renewals%renewalsPerStandby == int(s.jitter*renewalsPerStandby)
+	hasTurn := s.renewals%renewalsPerStandby == int(s.jitter*renewalsPerStandby)
 	s.renewals++
 	if !hasTurn || s.view.isMember || s.standby() >= 0 {
 		return
@@ -243,12 +260,19 @@ func (s *selector) reconsider(time.Time) { s.returnDelay = 0 }
 //
 // The search then waits for a better member for as long again as this check took. After an election, or
 // under load, any member can be somewhat later than another, and each switch adds copies of the batches.
+//
+// If a proposal was late and even the first member to pass is slow, the whole group is busy. Hundreds of
+// clients would then keep searching, switching and returning, which is more work than their calls.
 func (s *selector) passed(now time.Time, id statemachine.NodeID, r rank) {
 	started, ok := s.round.started[id]
 	if !ok {
 		return // an input has ended its round
 	}
 	s.round.started[id] = time.Time{}
+	slow := now.Sub(started) > s.elections(prompt)+dialRoundTrips*s.view.roundTrip
+	if s.round.late && slow && s.round.bestRank == rankNone && !s.view.isMember {
+		s.busyUntil = now.Add(s.elections(busyTime))
+	}
 	wait := min(max(now.Sub(started), s.elections(grace)), s.election)
 	if r == rankLowDisk {
 		wait = s.election
@@ -349,7 +373,7 @@ func (s *selector) stepSteady(now time.Time) {
 		s.returnDelay = s.elections(grace * (1 + s.jitter) / 2)
 		s.returnAt = now.Add(s.returnDelay)
 	}
-	if !s.due(now, s.returnAt) {
+	if !s.due(now, s.returnAt) || s.rank == rankStable && !s.due(now, s.busyUntil) {
 		return
 	}
 	s.returnDelay = min(2*s.returnDelay, s.elections(maxReturnDelay))
@@ -492,7 +516,7 @@ func (s *selector) patience(c candidate, next cost) time.Duration {
 		return s.elections(grace)
 	case s.idle() && s.rank != rankNone: // the start of the process waits for the first search
 		return s.elections(maxPatience + s.jitter*maxDeferral)
-	case !s.callWaits() && !s.view.isMember:
+	case !s.callWaits() && !s.view.isMember, s.since.Before(s.busyUntil):
 		return s.elections(maxPatience)
 	case next < costDial || s.view.isMember:
 		return s.elections(grace) + roundTrip

@@ -85,8 +85,9 @@ const (
 	// maxEvaluating is the highest capacity of Server.evaluating; see evaluationSlots.
 	maxEvaluating = 4
 
-	// The limit on the descriptions of the cluster that clients get; see SetCluster.
-	clustersPerSecond = 250
+	// The limit on the descriptions of the cluster that clients get, and likewise on the reports of
+	// leaders that can wait; see SetCluster and subscriber.Leader.
+	noticesPerSecond = 250
 
 	// The limit on warnings about clients, which could otherwise flood the log.
 	logsPerSecond = 1
@@ -105,6 +106,7 @@ type Server struct {
 	limits       Limits
 	logger       *slog.Logger
 	logLimit     *rate.Limiter
+	leaderLimit  *rate.Limiter
 	clusterLimit *rate.Limiter
 	seed         maphash.Seed // identifies the copies of a batch
 	secret       wire.Secret  // see policy.Policy.Redact
@@ -146,7 +148,8 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		cluster:      cluster,
 		limits:       limits,
 		logger:       logger,
-		clusterLimit: rate.NewLimiter(clustersPerSecond, clustersPerSecond),
+		leaderLimit:  rate.NewLimiter(noticesPerSecond, noticesPerSecond),
+		clusterLimit: rate.NewLimiter(noticesPerSecond, noticesPerSecond),
 		logLimit:     rate.NewLimiter(logsPerSecond, logBurst),
 		seed:         maphash.MakeSeed(),
 		secret:       wire.NewSecret(),

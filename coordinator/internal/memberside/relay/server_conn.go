@@ -73,8 +73,9 @@ type serverConn struct {
 	written       wait.Signal                     // broadcast after each write
 	readTurn      chan struct{}                   // a lock; see inTurn
 
-	proposersMu sync.Mutex // before scheduler.mu, which is before mu
-	proposers   map[statemachine.GroupID]*proposer
+	proposersMu   sync.Mutex // before scheduler.mu, which is before mu
+	proposers     map[statemachine.GroupID]*proposer
+	unsentLeaders map[statemachine.GroupID]protocol.LeaderInfo // nil unless a timer will call sendLeaders
 
 	mu         sync.Mutex
 	queue      []outgoing
@@ -265,7 +266,7 @@ func (c *serverConn) attach(group statemachine.GroupID) {
 	}
 	defer lock.Release()
 	if c.s.setAttached(c) {
-		c.unsubscribe[group] = c.s.replicas.Subscribe(group, c.owner, subscriber{c, group})
+		c.unsubscribe[group] = c.s.replicas.Subscribe(group, c.owner, subscriber{c, group, new(atomic.Bool)})
 	}
 }
 
@@ -504,8 +505,9 @@ func (c *serverConn) encode(frame *bytes.Buffer, o *outgoing) error {
 
 // subscriber is the protocol.Sink that forwards one group's changes.
 type subscriber struct {
-	c     *serverConn
-	group statemachine.GroupID
+	c        *serverConn
+	group    statemachine.GroupID
+	reported *atomic.Bool // Leader has been called
 }
 
 func (s subscriber) Applied(index statemachine.Index, events []statemachine.Event) {
@@ -533,6 +535,31 @@ func (s subscriber) Installed(state statemachine.SessionState) {
 	}
 }
 
+// Leader reports a change of leader. A process that has proposed nothing to the group has nothing to resend,
+// so it gets all but the first report at a limited rate. A transfer of leadership would otherwise send eight
+// messages to each of thousands of clients, just when their renewals are late.
 func (s subscriber) Leader(info protocol.LeaderInfo) {
-	s.c.respond(outgoing{Response: wire.Response{Group: s.group, Leader: &info}})
+	c := s.c
+	c.proposersMu.Lock()
+	defer c.proposersMu.Unlock()
+	first := !s.reported.Swap(true)
+	if first || c.reserved || c.proposers[s.group] != nil {
+		delete(c.unsentLeaders, s.group)
+		c.respond(outgoing{Response: wire.Response{Group: s.group, Leader: &info}})
+		return
+	}
+	if c.unsentLeaders == nil {
+		c.unsentLeaders = map[statemachine.GroupID]protocol.LeaderInfo{}
+		time.AfterFunc(c.s.leaderLimit.Reserve().Delay(), c.sendLeaders)
+	}
+	c.unsentLeaders[s.group] = info
+}
+
+func (c *serverConn) sendLeaders() {
+	c.proposersMu.Lock()
+	defer c.proposersMu.Unlock()
+	for group, info := range c.unsentLeaders {
+		c.respond(outgoing{Response: wire.Response{Group: group, Leader: &info}})
+	}
+	c.unsentLeaders = nil
 }

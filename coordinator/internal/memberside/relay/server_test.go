@@ -555,7 +555,7 @@ func TestServer_PushesLatestCluster(t *testing.T) {
 func TestServer_PacesDescriptionsForClients(t *testing.T) {
 	run(t, func(f *fixture) {
 		c := f.connect(victim)
-		f.server.clusterLimit.ReserveN(time.Now(), clustersPerSecond) // as if other clients came first
+		f.server.clusterLimit.ReserveN(time.Now(), noticesPerSecond) // as if other clients came first
 		cluster := f.cluster.Config
 		for range 3 {
 			cluster.Version++
@@ -565,6 +565,20 @@ func TestServer_PacesDescriptionsForClients(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		f.equal("descriptions", c.take(), []any{cluster})
+	})
+}
+
+func TestServer_PacesLeadersOfUnusedGroups(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connect(victim)
+		f.server.leaderLimit.ReserveN(time.Now(), noticesPerSecond)
+		c.Attach(2)
+		f.equal("state and first report", len(c.take()), 2)
+		f.cluster.SetLeader(0)
+		f.cluster.SetLeader(2)
+		f.equal("reports of group 1", len(c.take()), 2)
+		time.Sleep(time.Second)
+		f.equal("reports of group 2", c.take(), []any{protocol.LeaderInfo{Leader: 2, Term: 3}})
 	})
 }
 
