@@ -95,7 +95,8 @@ func TestSession_RenewsWhateverTheMemberDoes(t *testing.T) {
 				network = append(network[:i], network[i+1:]...)
 			default:
 				if next, ok := s.Next(now); ok {
-					now = max(now, next)
+					require.Greater(t, next, now, "Flush has left something that is due")
+					now = next
 				}
 			}
 			flush()
