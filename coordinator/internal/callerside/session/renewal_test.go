@@ -124,3 +124,16 @@ func TestSession_OnlyRoutineRenewalsMayWait(t *testing.T) {
 	require.Zero(t, delay(0, func(s *Session) { s.Resend(due) }), "failover")
 	require.Zero(t, delay(ttl/5, func(s *Session) { s.Flush(due) }), "retry")
 }
+
+func TestSession_FitsCreditToLink(t *testing.T) {
+	const before = 8 * freeBytes
+	credit := func(elapsed, waited time.Duration) int {
+		s, _ := newOpen()
+		s.flow = flow{limited: true, maxCredit: before}
+		s.Credit(protocol.Credit{Bytes: 100 * before, Waited: waited}, at(elapsed))
+		return s.room()
+	}
+	require.Equal(t, 2*before, credit(time.Millisecond, 0), "fast link")
+	require.Equal(t, 2*before, credit(time.Second, time.Second), "busy member")
+	require.InDelta(t, before/linkDivisor, credit(time.Second, 0), 1, "narrow link")
+}

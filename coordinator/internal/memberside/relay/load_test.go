@@ -412,3 +412,13 @@ func TestServer_AdminConnectsToFullMember(t *testing.T) {
 		f.connectAs(transport.Identity{Client: adminName, Admin: true}).commit()
 	})
 }
+
+func TestServer_TruncatesOwnBatches(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connect(victim)
+		local := NewServer(f.host, f.cluster.Config, f.server.limits, f.server.logger).Local(1)
+		local.Propose(1, encodeBatch(c.next(largeBatch()...)), 0, f.must)
+		events := c.take()[0].([]sm.Event)
+		require.Positive(f, events[0].(sm.Applied).Dropped)
+	})
+}
