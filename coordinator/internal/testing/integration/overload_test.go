@@ -118,7 +118,7 @@ func TestOverload_PastStallDelaysNothing(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		stalled.RequireBlocked()
 		c.Heal()
-		harness.Release(t, stalled.Lease())
+		stalled.Lease()
 		time.Sleep(10 * syncTime) // until the copies of the stalled batch are written too
 
 		start := time.Now()
@@ -146,6 +146,11 @@ func TestOverload_SlowDiskIsNotOverloaded(t *testing.T) {
 			c := newLoadedCluster(t, tt.members)
 			callers := c.addCallers(t, tt.clients)
 			c.syncTime.Store(int64(tt.syncTime))
+			// Under a light load, some calls arrive during a sync, and so take twice as long.
+			harness.Parallel(40, func(i int) {
+				time.Sleep(time.Duration(i) * tt.syncTime / 10)
+				callers[0].Acquire(t, fmt.Sprint(tt.prefix, "light/", i))
+			})
 			const maxSyncs = 33 // 5 seconds at 150 ms
 			require.LessOrEqual(t, burst(t, callers, 10_000, tt.prefix), maxSyncs*tt.syncTime)
 		})

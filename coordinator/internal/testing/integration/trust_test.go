@@ -140,6 +140,10 @@ func TestTrust_ExpiredMemberIsDisconnected(t *testing.T) {
 		time.Sleep(time.Until(expires) + 2*trustTTL)
 		require.ErrorIs(t, lost.Err(), coordinator.ErrLeaseLost)
 		harness.RequireRenewal(t, kept, trustTTL)
+		// A route for which nothing waits may name its old member until it is used.
+		for _, g := range client.Status().Groups {
+			client.Inspect(t, c.KeyIn(g.Group, "any"))
+		}
 		require.Zero(t, servedBy(client, c.Node(1)))
 		applied := c.Node(1).GroupStatus("lost").AppliedIndex
 		harness.Release(t, client.Acquire(t, "lost"))
