@@ -149,7 +149,8 @@ func (rt *Route) Accepting() error {
 	// sends no request while it rejects them all.
 	var searched bool
 	rt.input(func(s *selector, now time.Time) {
-		if searched = s.rank == rankLowDisk; !searched {
+		searched = s.rank == rankLowDisk
+		if !searched {
 			s.suspect(now)
 		}
 	})

@@ -212,9 +212,10 @@ func (l *localReplicas) Propose(group statemachine.GroupID, data []byte, _ time.
 		e := entry{acquires: true, offered: len(data)}
 		if len(data) > room {
 			batch, _ := statemachine.DecodeBatch(data) // this process has encoded it
-			truncate(&batch, room)
+			if truncate(&batch, room) {
+				data = reencode(batch)
+			}
 			e.acquires = hasAcquires(batch)
-			data = reencode(batch)
 		}
 		e.bytes = len(data)
 		e.propose = func(done func(error)) { l.s.propose(group, data, done, report) }
