@@ -316,6 +316,9 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 //
 // A member with persistent storage loses nothing by exiting, so it waits only if the handover can proceed.
 func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
+	if c.IsSpare(node) {
+		return c.spareExitProblem(reports)
+	}
 	if c == nil || !c.hasAnyReplica(node) || c.Size == 1 {
 		return ""
 	}
@@ -349,6 +352,23 @@ func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 			if other.ID != node && (!stays(other) || !r.Stable()) {
 				return fmt.Sprintf("waiting for a spare, because %s is down, stopping or not yet a voter", other.Label())
 			}
+		}
+	}
+	return ""
+}
+
+// spareExitProblem is HandoverProblem for a spare. The reports must be from after the members have learned that
+// it is stopping. Suppose that a spare exited at once:
+//
+//  1. All processes are told to stop. The leader of StorageGroup hears that from member A before spare D.
+//  2. It commits a catalog that marks A as stopping, and exchanges it for D. Meanwhile D exits.
+//  3. D is now a member that is down and has no mark, so the others wait for it until they are killed.
+//
+// So D waits for A's mark. If that catalog has chosen D, it continues as a member.
+func (c *Catalog) spareExitProblem(reports Reports) string {
+	for _, m := range c.Members {
+		if reports.Running(m) && reports[m.ID].Stopping && !m.Stopping && c.HasQuorum(reports) {
+			return fmt.Sprintf("waiting for the cluster to record that %s is stopping", m.Label())
 		}
 	}
 	return ""

@@ -379,6 +379,10 @@ func (h *Host) WaitHandover(ctx context.Context) error {
 	for h.stopping.Load() {
 		in := h.current.Load()
 		changed := in.loops.changed.Next()
+		if in.id.State().Catalog.IsSpare(h.cfg.Node) { // members do not announce their changes to a spare
+			in.publisher.publish()
+			refresh(ctx, in.gate, h.cfg.ElectionTimeout, in.gate.Reports())
+		}
 		c := in.id.State().Catalog
 		// Count every node that has a stream to this one, and not only the spares. Otherwise:
 		//

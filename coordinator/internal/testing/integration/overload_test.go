@@ -105,7 +105,10 @@ func burst(t *testing.T, callers []*harness.Node, count int, prefix string, opts
 func TestOverload_PastStallDelaysNothing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const syncTime = 10 * time.Millisecond
+		const (
+			syncTime = 10 * time.Millisecond
+			stall    = 2 * time.Second
+		)
 		c := newLoadedCluster(t, 1, harness.Layout(1, 0))
 		rare := c.AddClient()
 		harness.Release(t, rare.Acquire(t, "first"))
@@ -113,9 +116,9 @@ func TestOverload_PastStallDelaysNothing(t *testing.T) {
 			harness.Release(t, c.Node(1).Acquire(t, "busy"))
 		}
 		c.syncTime.Store(int64(syncTime))
-		c.BlackHole(rare.ID(), 1)
+		c.Delay(rare.ID(), 1, stall, stall)
 		stalled := rare.StartAcquire(t, "stalled")
-		time.Sleep(2 * time.Second)
+		time.Sleep(stall / 2)
 		stalled.RequireBlocked()
 		c.Heal()
 		stalled.Lease()
