@@ -21,7 +21,6 @@ import (
 //	sent at=TIME
 //	renewed send=TIME
 //	failed
-//	renew-now
 //	usable at=TIME ttl=D [max-hold=D send=TIME]
 //	poll at=TIME
 func TestScenarios(t *testing.T) {
@@ -64,8 +63,6 @@ func (s scenario) run(line string) string {
 			return "failing\n"
 		}
 		return "still failing\n"
-	case "renew-now":
-		s.k.RenewNow()
 	case "usable":
 		if s.k.Usable(instant("at"), ttl, maxHold, instant("send")) {
 			return "usable\n"

@@ -66,7 +66,6 @@ type Tracker struct {
 	hasRenewed bool
 	sent       clock.Instant // first send of the last batch
 	hasSent    bool
-	renewNow   bool // RenewNow was called after the last Sent
 	failing    bool // Failed was called after the last Renewed or ClearFailure
 }
 
@@ -105,7 +104,6 @@ func (t *Tracker) LastRenewal() (clock.Instant, bool) { return t.renewedAt, t.ha
 func (t *Tracker) Sent(now clock.Instant) {
 	t.sent = now
 	t.hasSent = true
-	t.renewNow = false
 }
 
 // Failed records a failed attempt and reports whether it is the first since the
@@ -115,9 +113,6 @@ func (t *Tracker) Failed() (first bool) {
 	t.failing = true
 	return first
 }
-
-// RenewNow makes a renewal due immediately.
-func (t *Tracker) RenewNow() { t.renewNow = true }
 
 // Usable reports whether a newly granted lease would be valid at now. grantSend
 // is the first send time of the session's last batch applied before the grant. It
@@ -225,14 +220,14 @@ func (t *Tracker) RenewAt() (clock.Instant, bool) {
 	switch {
 	case p == 0:
 		return 0, false
-	case t.renewNow || !t.hasSent:
+	case !t.hasSent:
 		return immediately, true
 	}
 	return t.sent.Add(p / renewalsPerTimeout), true
 }
 
 // RenewalDelay returns how long a renewal that is sent at now may be held back. That is 1% of the
-// shortest timeout, or 0 if the renewal is already that late or follows RenewNow.
+// shortest timeout, or 0 if the renewal is already that late.
 func (t *Tracker) RenewalDelay(now clock.Instant) time.Duration {
 	delay := t.ShortestTimeout() / 100
 	if due, _ := t.RenewAt(); now >= due.Add(delay) {

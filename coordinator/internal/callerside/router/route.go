@@ -364,8 +364,8 @@ func (s source) Leader(info protocol.LeaderInfo) {
 	rt.selector.setLeader(info.Leader)
 	// A report of a leader normally follows an election, which can lose proposals. The exception is
 	// the member's answer to Attach: resending then would only duplicate the proposals that were
-	// made just after it. An idle route has lost none, and all clients would renew at the same moment.
-	if current.reported && info.Leader != 0 && !rt.selector.idle() {
+	// made just after it.
+	if current.reported && info.Leader != 0 {
 		rt.sink.Resend()
 	}
 	current.reported = true

@@ -635,14 +635,13 @@ func TestRouter_LearnsOnlyOfRelevantChanges(t *testing.T) {
 	})
 }
 
-func TestRoute_ResendsAfterElectionUnlessIdle(t *testing.T) {
+func TestRoute_ResendsAfterElection(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.start("n1:1")
 		f.propose()
 		f.SetLeader(2)
 		sleep(0)
 		equal(f, "resends", f.sinks[0].resends.Load(), 1)
-		equal(f, "resends of the idle route", f.sinks[1].resends.Load(), 0)
 	})
 }
 
@@ -652,7 +651,7 @@ func TestRouter_StandbyPassesOverDeadMember(t *testing.T) {
 			f.kill(2)
 			f.start("n1:1")
 			for range renewalsPerStandby {
-				f.route().Propose(session.Send{Renewal: true, Delay: ttl / 100})
+				f.route().Propose(session.Send{Attempt: 1, Renewal: true, Delay: ttl / 100})
 				f.route().SetWaiting(false, false)
 				sleep(ttl / 4)
 			}

@@ -121,8 +121,8 @@ func TestSession_OnlyRoutineRenewalsMayWait(t *testing.T) {
 	require.Zero(t, delay(ttl/100, func(*Session) {}), "late")
 	require.Zero(t, delay(0, func(s *Session) { s.RoundTrip(2, due) }), "round trip")
 	require.Zero(t, delay(0, func(s *Session) { s.Acquire(2, waitFor("l", ttl), due) }), "command")
-	require.Zero(t, delay(0, func(s *Session) { s.Resend(due) }), "failover")
-	require.Zero(t, delay(ttl/5, func(s *Session) { s.Flush(due) }), "retry")
+	require.Equal(t, ttl/100, delay(0, func(s *Session) { s.Resend(due) }), "failover")
+	require.Equal(t, ttl/100, delay(ttl/5, func(s *Session) { s.Flush(due) }), "retry")
 }
 
 func TestSession_FitsCreditToLink(t *testing.T) {

@@ -298,8 +298,10 @@ func (s *Session) Inflight(number statemachine.BatchNumber) (f *batcher.Inflight
 	return nil, false
 }
 
-// Resend resends all inflight batches and schedules an immediate renewal. The
-// driver calls it when the leader changes or it switches to another member.
+// Resend resends all inflight batches. The driver calls it when the leader changes or it switches to another member.
+//
+// It adds no renewal. Any that has become due is in flight already, and thousands of holders see the
+// same change at the same time.
 func (s *Session) Resend(now clock.Instant) {
 	s.expire(now)
 	s.batcher.ForgetRoundTrip()
@@ -308,7 +310,6 @@ func (s *Session) Resend(now clock.Instant) {
 	for _, f := range s.inflight() {
 		s.attempt(f, now, false)
 	}
-	s.keepalive.RenewNow()
 }
 
 // AttemptFailed schedules an early retry after a proposal returned an error. The
@@ -503,7 +504,7 @@ func (s *Session) attempt(f *batcher.Inflight, now clock.Instant, retry bool) {
 	if renewed, ok := s.LastRenewal(); ok {
 		send.Validity = max(0, keepalive.Validity(s.keepalive.ShortestTimeout())-now.Sub(renewed))
 	}
-	if f.Attempt == 1 {
+	if send.Renewal { // also a copy, because thousands of holders repeat their renewals together
 		send.Delay = f.Delay
 	}
 	s.emit(send)

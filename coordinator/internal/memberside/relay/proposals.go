@@ -23,6 +23,7 @@ type proposer struct {
 	c       *serverConn
 	group   statemachine.GroupID
 	holding atomic.Bool // see holdBack
+	idle    atomic.Bool // the last proposal to begin or end was a renewal that has been applied; see notice
 }
 
 // proposer returns the connection's proposer for a group.
@@ -87,6 +88,7 @@ func (p *proposer) holdBack(data []byte, batch statemachine.Batch, delay time.Du
 // submitBatch submits the part of a batch that has room and that the peer may send. data is its encoding.
 func (p *proposer) submitBatch(data []byte, batch statemachine.Batch) bool {
 	c := p.c
+	renewal := batch.Number > 0 && len(batch.Commands) == 0
 	return p.submit(maphash.Bytes(c.s.seed, data), func(room int) entry {
 		var e entry
 		if hasAcquires(batch) {
@@ -102,7 +104,14 @@ func (p *proposer) submitBatch(data []byte, batch statemachine.Batch) bool {
 		c.buffered.Add(wire.ItemBytes + len(data))
 		e.propose = func(done func(error)) {
 			c.buffered.Add(goroutineBytes)
-			c.s.propose(p.group, data, done, func(error) { c.buffered.Add(-wire.ItemBytes - len(data) - goroutineBytes) })
+			p.idle.Store(false)
+			c.s.propose(p.group, data, done, func(err error) {
+				c.buffered.Add(-wire.ItemBytes - len(data) - goroutineBytes)
+				p.idle.Store(renewal && err == nil)
+				if err != nil {
+					c.sendNotice() // it may say why
+				}
+			})
 		}
 		return e
 	})

@@ -34,11 +34,8 @@ import (
 	"fmt"
 	"hash/maphash"
 	"log/slog"
-	"maps"
 	"math"
-	"reflect"
 	"runtime"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -85,10 +82,6 @@ const (
 	// maxEvaluating is the highest capacity of Server.evaluating; see evaluationSlots.
 	maxEvaluating = 4
 
-	// The limit on the descriptions of the cluster that clients get, and likewise on the reports of
-	// leaders that can wait; see SetCluster and subscriber.Leader.
-	noticesPerSecond = 250
-
 	// The limit on warnings about clients, which could otherwise flood the log.
 	logsPerSecond = 1
 	logBurst      = 10
@@ -100,16 +93,15 @@ type Server struct {
 	// after the first call of Serve.
 	MaxTTL time.Duration
 
-	replicas     protocol.Replicas
-	cluster      protocol.Cluster // as of NewServer
-	latest       atomic.Pointer[protocol.Cluster]
-	limits       Limits
-	logger       *slog.Logger
-	logLimit     *rate.Limiter
-	leaderLimit  *rate.Limiter
-	clusterLimit *rate.Limiter
-	seed         maphash.Seed // identifies the copies of a batch
-	secret       wire.Secret  // see policy.Policy.Redact
+	replicas    protocol.Replicas
+	cluster     protocol.Cluster // as of NewServer
+	latest      atomic.Pointer[protocol.Cluster]
+	limits      Limits
+	logger      *slog.Logger
+	logLimit    *rate.Limiter
+	noticeLimit *rate.Limiter
+	seed        maphash.Seed // identifies the copies of a batch
+	secret      wire.Secret  // see policy.Policy.Redact
 
 	ctx        context.Context // canceled by Stop, under mu
 	cancel     context.CancelFunc
@@ -143,29 +135,28 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		limits.MaxConnections = min(limits.MaxConnections, int(min(files/3, math.MaxInt32)))
 	}
 	s := &Server{
-		MaxTTL:       cluster.MaxTTL,
-		replicas:     replicas,
-		cluster:      cluster,
-		limits:       limits,
-		logger:       logger,
-		leaderLimit:  rate.NewLimiter(noticesPerSecond, noticesPerSecond),
-		clusterLimit: rate.NewLimiter(noticesPerSecond, noticesPerSecond),
-		logLimit:     rate.NewLimiter(logsPerSecond, logBurst),
-		seed:         maphash.MakeSeed(),
-		secret:       wire.NewSecret(),
-		describers:   map[bool]*describer{false: {}, true: {}},
-		receiving:    fair.NewBudget(maxReceivingBytes, fair.EvictOldest),
-		buffered:     fair.NewBudget(maxBufferedBytes, fair.EvictLargest),
-		connections:  fair.NewQuota(limits.MaxConnections, "client connections", "raise ClientLimits.MaxConnections and the open file limit"),
-		watches:      fair.NewQuota(limits.MaxWatches, "watches", "stop some, or raise ClientLimits.MaxWatches"),
-		decoding:     fair.NewSemaphore(maxDecoding),
-		evaluating:   fair.NewSemaphore(evaluationSlots(runtime.GOMAXPROCS(0))),
-		scheduler:    newScheduler(cluster.ElectionTimeout, replicas.LogBytes),
-		rates:        map[fair.Tenant]*rates{},
-		conns:        map[*serverConn]struct{}{},
-		attached:     map[statemachine.Owner]*serverConn{},
-		byMember:     map[statemachine.NodeID]int{},
-		byClient:     map[statemachine.Owner]int{},
+		MaxTTL:      cluster.MaxTTL,
+		replicas:    replicas,
+		cluster:     cluster,
+		limits:      limits,
+		logger:      logger,
+		noticeLimit: rate.NewLimiter(noticesPerSecond, noticesPerSecond),
+		logLimit:    rate.NewLimiter(logsPerSecond, logBurst),
+		seed:        maphash.MakeSeed(),
+		secret:      wire.NewSecret(),
+		describers:  map[bool]*describer{false: {}, true: {}},
+		receiving:   fair.NewBudget(maxReceivingBytes, fair.EvictOldest),
+		buffered:    fair.NewBudget(maxBufferedBytes, fair.EvictLargest),
+		connections: fair.NewQuota(limits.MaxConnections, "client connections", "raise ClientLimits.MaxConnections and the open file limit"),
+		watches:     fair.NewQuota(limits.MaxWatches, "watches", "stop some, or raise ClientLimits.MaxWatches"),
+		decoding:    fair.NewSemaphore(maxDecoding),
+		evaluating:  fair.NewSemaphore(evaluationSlots(runtime.GOMAXPROCS(0))),
+		scheduler:   newScheduler(cluster.ElectionTimeout, replicas.LogBytes),
+		rates:       map[fair.Tenant]*rates{},
+		conns:       map[*serverConn]struct{}{},
+		attached:    map[statemachine.Owner]*serverConn{},
+		byMember:    map[statemachine.NodeID]int{},
+		byClient:    map[statemachine.Owner]int{},
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.latest.Store(&cluster)
@@ -179,39 +170,6 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 // other work. A large result takes milliseconds to build. If such results occupied every processor,
 // each step of each commit would wait in Go's scheduler until one of them was preempted.
 func evaluationSlots(processors int) int { return min(max(1, processors/2), maxEvaluating) }
-
-// SetCluster sends a changed description of the cluster to all peers. It does not block.
-//
-// A handover changes the description a dozen times within seconds. If each change went to thousands of
-// clients at once, their renewals would be late, and they would all begin to dial. So clients get
-// descriptions at a limited rate, each of which is the latest, and none if only the version has changed.
-func (s *Server) SetCluster(cluster protocol.Cluster) {
-	previous := *s.latest.Swap(&cluster)
-	previous.Version = cluster.Version
-	changed := !reflect.DeepEqual(previous, cluster)
-	s.mu.Lock()
-	conns := slices.Collect(maps.Keys(s.conns))
-	s.mu.Unlock()
-	for _, c := range conns {
-		if c.reserved {
-			c.queueCluster()
-		} else if changed && !c.clusterDue.Swap(true) {
-			time.AfterFunc(s.clusterLimit.Reserve().Delay(), func() {
-				c.clusterDue.Store(false)
-				c.queueCluster()
-			})
-		}
-	}
-}
-
-// queueCluster sends the description of the cluster to the peer. It does not block.
-func (c *serverConn) queueCluster() {
-	// Queue at most one description for each connection. It reads the latest one when it is
-	// written, so it also covers the changes that happen until then.
-	if !c.clusterQueued.Swap(true) {
-		c.respond(outgoing{latestCluster: true})
-	}
-}
 
 // Serve handles one connection and returns when it ends.
 func (s *Server) Serve(request *transport.Request) {

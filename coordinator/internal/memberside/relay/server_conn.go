@@ -67,15 +67,14 @@ type serverConn struct {
 
 	unsubscribe   map[statemachine.GroupID]func() // accessed only by the reader
 	unsent        atomic.Int64                    // estimated size of the responses not yet written
-	clusterDue    atomic.Bool                     // a timer will call queueCluster
 	clusterQueued atomic.Bool                     // a description of the cluster is in queue
 	queued        chan struct{}                   // wakes the writer after respond
 	written       wait.Signal                     // broadcast after each write
 	readTurn      chan struct{}                   // a lock; see inTurn
 
-	proposersMu   sync.Mutex // before scheduler.mu, which is before mu
-	proposers     map[statemachine.GroupID]*proposer
-	unsentLeaders map[statemachine.GroupID]protocol.LeaderInfo // nil unless a timer will call sendLeaders
+	proposersMu sync.Mutex // before scheduler.mu, which is before mu
+	proposers   map[statemachine.GroupID]*proposer
+	notice      notice
 
 	mu         sync.Mutex
 	queue      []outgoing
@@ -533,33 +532,4 @@ func (s subscriber) Installed(state statemachine.SessionState) {
 		size := (n + len(page.Revoked)) * stateBytes
 		s.c.respond(outgoing{Response: wire.Response{Group: s.group, State: &page, More: more}, size: size})
 	}
-}
-
-// Leader reports a change of leader. A process that has proposed nothing to the group has nothing to resend,
-// so it gets all but the first report at a limited rate. A transfer of leadership would otherwise send eight
-// messages to each of thousands of clients, just when their renewals are late.
-func (s subscriber) Leader(info protocol.LeaderInfo) {
-	c := s.c
-	c.proposersMu.Lock()
-	defer c.proposersMu.Unlock()
-	first := !s.reported.Swap(true)
-	if first || c.reserved || c.proposers[s.group] != nil {
-		delete(c.unsentLeaders, s.group)
-		c.respond(outgoing{Response: wire.Response{Group: s.group, Leader: &info}})
-		return
-	}
-	if c.unsentLeaders == nil {
-		c.unsentLeaders = map[statemachine.GroupID]protocol.LeaderInfo{}
-		time.AfterFunc(c.s.leaderLimit.Reserve().Delay(), c.sendLeaders)
-	}
-	c.unsentLeaders[s.group] = info
-}
-
-func (c *serverConn) sendLeaders() {
-	c.proposersMu.Lock()
-	defer c.proposersMu.Unlock()
-	for group, info := range c.unsentLeaders {
-		c.respond(outgoing{Response: wire.Response{Group: group, Leader: &info}})
-	}
-	c.unsentLeaders = nil
 }

@@ -551,11 +551,10 @@ func TestServer_PushesLatestCluster(t *testing.T) {
 	})
 }
 
-// A later version could add a condition to a revocation. Ignoring it would revoke the wrong lease.
 func TestServer_PacesDescriptionsForClients(t *testing.T) {
 	run(t, func(f *fixture) {
 		c := f.connect(victim)
-		f.server.clusterLimit.ReserveN(time.Now(), noticesPerSecond) // as if other clients came first
+		f.server.noticeLimit.ReserveN(time.Now(), noticesPerSecond) // as if other clients came first
 		cluster := f.cluster.Config
 		for range 3 {
 			cluster.Version++
@@ -571,17 +570,44 @@ func TestServer_PacesDescriptionsForClients(t *testing.T) {
 func TestServer_PacesLeadersOfUnusedGroups(t *testing.T) {
 	run(t, func(f *fixture) {
 		c := f.connect(victim)
-		f.server.leaderLimit.ReserveN(time.Now(), noticesPerSecond)
+		f.server.noticeLimit.ReserveN(time.Now(), noticesPerSecond)
 		c.Attach(2)
 		f.equal("state and first report", len(c.take()), 2)
+		c.Detach(1)
+		synctest.Wait()
 		f.cluster.SetLeader(0)
 		f.cluster.SetLeader(2)
-		f.equal("reports of group 1", len(c.take()), 2)
+		f.equal("reports at once", len(c.take()), 0)
 		time.Sleep(time.Second)
 		f.equal("reports of group 2", c.take(), []any{protocol.LeaderInfo{Leader: 2, Term: 3}})
 	})
 }
 
+func TestServer_TellsIdleHolderWhenItsRenewalFails(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connect(victim)
+		for range 60 { // a minute's worth of other clients
+			f.server.noticeLimit.ReserveN(time.Now(), noticesPerSecond)
+		}
+		c.commit(acquire(1, key(1, 0)))
+		f.cluster.SetLeader(2)
+		f.equal("changes after a call", len(c.take()), 1)
+
+		c.commit()
+		f.cluster.SetLeader(0)
+		cluster := f.cluster.Config
+		cluster.Recovering = true
+		f.server.SetCluster(cluster)
+		f.equal("changes after a renewal", len(c.take()), 0)
+
+		f.host.SetLag(time.Hour)
+		c.Propose(1, encodeBatch(c.next()), 0, nil)
+		time.Sleep(protocol.ResponseTimeout(cluster.ElectionTimeout))
+		f.equal("changes", c.take(), []any{cluster, protocol.LeaderInfo{Term: 3}})
+	})
+}
+
+// A later version could add a condition to a revocation. Ignoring it would revoke the wrong lease.
 func TestServer_RefusesUnsupportedRequestAndKeepsConnection(t *testing.T) {
 	run(t, func(f *fixture) {
 		stream, _ := f.hello(transport.Identity{Client: "ops", Admin: true}, wire.Hello{})

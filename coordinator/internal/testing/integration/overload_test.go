@@ -110,7 +110,7 @@ func TestOverload_PastStallDelaysNothing(t *testing.T) {
 			stall    = 2 * time.Second
 		)
 		c := newLoadedCluster(t, 1, harness.Layout(1, 0))
-		rare := c.AddClient()
+		rare := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TTL = 0 })
 		harness.Release(t, rare.Acquire(t, "first"))
 		for range 300 {
 			harness.Release(t, c.Node(1).Acquire(t, "busy"))
@@ -165,20 +165,20 @@ func TestOverload_FloodOfCancelsFailsNoTry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const bytesPerSecond, tries = 2_000_000, 200
 		c := newLoadedCluster(t, 3, harness.NewPolicyFile(t, `"flood": {}`).Option())
-		callers := c.addCallers(t, 10)
+		callers := c.addCallers(t, 50)
 		c.bytesPerSecond.Store(bytesPerSecond)
 		self := transport.Identity{Cluster: "locktest", Client: "flood"}
 		endpoint := protocoltest.NewEndpoint(t, c.Network.Network, "flood", self)
 		for _, n := range c.Nodes() {
 			go harness.FloodCancels(t.Context(), endpoint, n.Address(), bytesPerSecond/2)
 		}
-		time.Sleep(2 * time.Second)
+		time.Sleep(10 * time.Second)
 
 		var failed atomic.Int64
 		start, written := time.Now(), c.written.Load()
 		harness.Parallel(len(callers), func(caller int) {
-			for i := range tries / len(callers) {
-				if _, err := callers[caller].TryAcquire(t, fmt.Sprint(caller, "/", i)); err != nil {
+			for i := range tries / len(callers) { // in the group that this caller has used before the flood
+				if _, err := callers[caller].TryAcquire(t, fmt.Sprintf("{held/%d}/%d", caller, i)); err != nil {
 					failed.Add(1)
 				}
 			}
