@@ -66,6 +66,7 @@ type settings struct {
 	rounds     int
 	longRounds int
 	seed       uint64
+	syncDelay  time.Duration
 	trial      suite.Trial
 	dir        string
 	out        string
@@ -77,6 +78,9 @@ func bench(ctx context.Context, args []string) (err error) {
 	s, err := parse(args)
 	if err != nil {
 		return err
+	}
+	if err := process.DelaySyncs(s.syncDelay); err != nil {
+		return fmt.Errorf("-sync-delay: %w", err)
 	}
 	stopProfile, err := process.Profile(s.profiles, "bench")
 	if err != nil {
@@ -104,7 +108,7 @@ func parse(args []string) (settings, error) {
 	flags.StringVar(&systems, "peers", "all", "comma-separated systems and baselines to compare: "+strings.Join(systemNames(), ", ")+
 		"; groups-N is Palisade with any number of groups")
 	flags.StringVar(&only, "only", "", "comma-separated workloads or families, such as own-256 or own (default all)")
-	flags.StringVar(&previous, "previous", "", "an earlier build of this program, to compare with on the own, one, many, hold, leader and frozen workloads")
+	flags.StringVar(&previous, "previous", "", "an earlier build of this program, to compare with on these workloads: "+strings.Join(previousFamilies, ", "))
 	flags.IntVar(&s.rounds, "rounds", 20, "number of rounds of the workloads that take short turns")
 	flags.IntVar(&s.longRounds, "long-rounds", 3, "number of rounds of the failure workloads")
 	flags.Uint64Var(&s.seed, "seed", 0, "seed for the order of the turns (default random)")
@@ -113,6 +117,7 @@ func parse(args []string) (settings, error) {
 	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring an idle cluster or a fixed load")
 	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of an idle cluster or a fixed load")
 	flags.DurationVar(&s.trial.Flood, "flood", 6*time.Second, "measurement time of a turn of the noisy workloads")
+	flags.DurationVar(&s.syncDelay, "sync-delay", 0, "time to add to every fsync and fdatasync of every system, as on a network disk; needs strace")
 	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases and list workloads")
 	flags.IntVar(&s.trial.Holders, "holders", 4000, "upper limit on the number of clients of any workload that holds one lease on each")
 	flags.StringVar(&s.profiles, "cpuprofile", "", "directory for a CPU profile of each Go process")

@@ -165,14 +165,13 @@ func TestBench_Sharding(t *testing.T) {
 	testutil.Integration(t)
 	out := t.TempDir()
 	require.NoError(t, bench(t.Context(), []string{
-		"-peers", "palisade", "-only", "disk-1,async-1,bandwidth-3-tags,delay-leader-8", "-rounds", "1", "-dir", diskDir(t), "-out", out,
+		"-peers", "palisade", "-only", "async-1,bandwidth-3-tags,delay-leader-8", "-rounds", "1", "-dir", diskDir(t), "-out", out,
 	}))
 	var results Results
 	text, err := os.ReadFile(filepath.Join(out, "results.json"))
 	require.NoError(t, err)
 	require.NoError(t, json.Unmarshal(text, &results))
 	median := func(name string, m suite.Metric) float64 { return results.Summary(name, "palisade", m.Name).Median }
-	require.GreaterOrEqual(t, median("disk-1", suite.AcquireP50), 2.0, "one sync")
 	require.Positive(t, median("async-1", suite.PairsPerSecond))
 	require.Positive(t, median("bandwidth-3-tags", suite.LogUse))
 	require.GreaterOrEqual(t, median("delay-leader-8", suite.AcquireP50), 30.0, "one round trip")

@@ -84,6 +84,9 @@ func (r *run) planComparisons(systems []driver.Driver) []comparison {
 	return comparisons
 }
 
+// previousFamilies are the workloads that an earlier build runs. The others also use this build's clients.
+var previousFamilies = []string{"own", "one", "many", "hold", "tls", "async", "holder", "leader", "frozen", "bandwidth", "delay", "idle"}
+
 // planMeasurements returns a measurement of w for each system and baseline that runs it.
 func (r *run) planMeasurements(w suite.Workload, systems []driver.Driver) []*measurement {
 	var list []*measurement
@@ -91,12 +94,16 @@ func (r *run) planMeasurements(w suite.Workload, systems []driver.Driver) []*mea
 		name := system.Name()
 		_, sharded := system.(driver.Sharded)
 		_, variant := system.(driver.Variant)
-		comparesFailover := name == "previous" && (w.Name == "leader" || w.Name == "frozen")
+		_, previous := system.(driver.PalisadePrevious)
+		kind := name
+		if previous {
+			kind = palisade
+		}
 		switch {
-		case variant && !comparesFailover && !slices.Contains([]string{"own", "one", "many", "hold"}, w.Family()):
-			// An earlier build may misread the plans of other workloads.
-		case w.Systems != nil && !slices.Contains(w.Systems, name):
-		case w.TLS && !slices.Contains([]string{"palisade", "clients", "etcd"}, name):
+		case variant && !previous && !slices.Contains([]string{"own", "one", "many", "hold"}, w.Family()):
+		case previous && !slices.Contains(previousFamilies, w.Family()):
+		case w.Systems != nil && !slices.Contains(w.Systems, kind):
+		case w.TLS && !slices.Contains([]string{"palisade", "clients", "etcd"}, kind):
 			r.skip(Skip{System: name, Workload: w.Name, Reason: "the driver has no TLS"})
 		case w.Groups != 0 && !sharded:
 			r.skip(Skip{System: name, Workload: w.Name, Reason: "not sharded"})

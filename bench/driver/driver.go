@@ -57,8 +57,6 @@ type Config struct {
 	// Delay is the time for which proxies hold back data between Palisade members, in each direction.
 	// Zero means no proxies.
 	Delay time.Duration
-	// SyncTime is the shortest time that a sync of a Palisade member's Raft log takes.
-	SyncTime time.Duration
 	// LogBandwidth limits the Raft log of each Palisade member, in bytes per second. Zero means
 	// no limit.
 	LogBandwidth int

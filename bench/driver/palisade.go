@@ -34,7 +34,6 @@ type palisadeCluster struct {
 
 	maxClientBytes int
 	logBandwidth   int
-	syncTime       time.Duration
 	tags           []string // result of Tags, once known
 
 	proxies []func() // stop functions; nil unless Config.Delay is set
@@ -119,7 +118,7 @@ func openPalisade(ctx context.Context, s Config) (*palisadeCluster, error) {
 	}
 	c := &palisadeCluster{spawn: spawner(s.Program), dir: s.Dir, groups: s.Groups, ports: ports, nodes: make([]*process.Process, members)}
 	c.vacant = ports.Address(count)
-	c.logBandwidth, c.syncTime = s.LogBandwidth, s.SyncTime
+	c.logBandwidth = s.LogBandwidth
 	if s.ClientProcesses > 0 {
 		c.maxClientBytes = 1 << 30 // for a million leases of one tenant
 	}
@@ -193,7 +192,7 @@ func (c *palisadeCluster) start(ctx context.Context, i int) error {
 func (c *palisadeCluster) openArgs(i int, listen string) PalisadeOpenArgs {
 	args := PalisadeOpenArgs{
 		Dir: filepath.Join(c.dir, nodeName(i)), NodeID: nodeNumber(i), Peers: map[number]string{}, Listen: listen,
-		Groups: c.groups, Certs: c.certs, LogBandwidth: c.logBandwidth, SyncTime: c.syncTime, MaxClientBytes: c.maxClientBytes,
+		Groups: c.groups, Certs: c.certs, LogBandwidth: c.logBandwidth, MaxClientBytes: c.maxClientBytes,
 	}
 	for j := range c.nodes {
 		args.Peers[nodeNumber(j)] = c.ports.Address(j)

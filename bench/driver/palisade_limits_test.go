@@ -34,18 +34,6 @@ func TestThrottledFS_LimitsOnlyTheRaftLog(t *testing.T) {
 	}
 }
 
-func TestThrottledFile_SyncTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const syncTime = 2 * time.Millisecond
-		file, err := vfs.NewMem().Create("log", vfs.WriteCategoryUnspecified)
-		require.NoError(t, err)
-		defer file.Close()
-		start := time.Now()
-		require.NoError(t, throttledFile{file, &throttle{syncTime: syncTime}}.SyncData())
-		require.Equal(t, syncTime, time.Since(start))
-	})
-}
-
 func TestCopyDelayed_DelaysOverlap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const delay = 15 * time.Millisecond

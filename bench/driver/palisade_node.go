@@ -55,8 +55,7 @@ type PalisadeOpenArgs struct {
 	Groups         int    // 0 selects the default
 	Certs          string // directory of the certificates, or empty for no TLS
 	LogBandwidth   int    // see Config
-	SyncTime       time.Duration
-	MaxClientBytes int // 0 selects the default
+	MaxClientBytes int    // 0 selects the default
 }
 
 func tlsFiles(dir string, id transport.Identity) transport.TLS {
@@ -87,7 +86,7 @@ func (s PalisadeOpenArgs) config() member.Config {
 
 // Open opens the node.
 func (n *palisadeNode) Open(s PalisadeOpenArgs, _ *process.Empty) error {
-	n.throttle = throttleLog(s.LogBandwidth, s.SyncTime)
+	n.throttle = throttleLog(s.LogBandwidth)
 	node, err := member.Open(context.Background(), s.config())
 	if err != nil {
 		return err

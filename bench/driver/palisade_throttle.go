@@ -11,11 +11,10 @@ import (
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
-// throttle limits the bandwidth and the sync time of a node's Raft log, as a slow disk would. The writes and
+// throttle limits the bandwidth of a node's Raft log, as a slow disk would. The writes and
 // syncs are real; the throttle only counts and delays them.
 type throttle struct {
-	bytesPerSecond int           // 0 for no limit
-	syncTime       time.Duration // the shortest time that a sync takes
+	bytesPerSecond int // 0 for no limit
 	syncs          atomic.Uint64
 
 	mu      sync.Mutex
@@ -56,8 +55,8 @@ func (t *throttle) busy() time.Duration {
 
 // throttleLog limits the Raft log of the node that this process opens next. It replaces the stores'
 // default file system, because Palisade has no setting for that.
-func throttleLog(bytesPerSecond int, syncTime time.Duration) *throttle {
-	t := &throttle{bytesPerSecond: bytesPerSecond, syncTime: syncTime}
+func throttleLog(bytesPerSecond int) *throttle {
+	t := &throttle{bytesPerSecond: bytesPerSecond}
 	pebbleutil.PrivateFS = throttledFS{pebbleutil.PrivateFS, t}
 	return t
 }
@@ -98,8 +97,5 @@ func (f throttledFile) Write(p []byte) (int, error) {
 
 func (f throttledFile) SyncData() error {
 	f.throttle.syncs.Add(1)
-	start := time.Now()
-	err := f.File.SyncData()
-	time.Sleep(f.throttle.syncTime - time.Since(start))
-	return err
+	return f.File.SyncData()
 }

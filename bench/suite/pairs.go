@@ -17,10 +17,7 @@ type pattern struct {
 	plan              loadgen.Plan // without workers, prefix and times
 }
 
-const (
-	holdTime     = 2 * time.Millisecond
-	slowSyncTime = 2 * time.Millisecond
-)
+const holdTime = 2 * time.Millisecond
 
 var (
 	ownKeys  = pattern{"own", "on uncontended keys", loadgen.Plan{Keys: loadgen.Own}}
@@ -74,13 +71,6 @@ func withHold(workers int) Workload {
 func withTLS(workers int) Workload {
 	w := likeOwn("tls", "with mutual TLS", workers, loadgen.Plan{})
 	w.TLS = true
-	return w
-}
-
-func withSlowSyncs(workers int) Workload {
-	w := likeOwn("disk", fmt.Sprint("with log syncs of at least ", slowSyncTime), workers, loadgen.Plan{})
-	w.Systems = membersAndClients
-	w.SyncTime = slowSyncTime
 	return w
 }
 

@@ -29,10 +29,10 @@ type Workload struct {
 	Groups int
 	// Members and ClientProcesses size the cluster; see driver.Config.
 	Members, ClientProcesses int
-	// TLS, Delay, SyncTime and LogBandwidth set those fields of driver.Config.
-	TLS             bool
-	Delay, SyncTime time.Duration
-	LogBandwidth    int
+	// TLS, Delay and LogBandwidth set those fields of driver.Config.
+	TLS          bool
+	Delay        time.Duration
+	LogBandwidth int
 	// Long workloads need seconds for a turn, so they run in fewer rounds.
 	Long bool
 	// Exclusive workloads run once, on a new cluster, while no other cluster is open.
@@ -46,7 +46,7 @@ type Workload struct {
 func (w Workload) Config() driver.Config {
 	return driver.Config{
 		Groups: w.Groups, Members: w.Members, ClientProcesses: w.ClientProcesses,
-		TLS: w.TLS, Delay: w.Delay, SyncTime: w.SyncTime, LogBandwidth: w.LogBandwidth,
+		TLS: w.TLS, Delay: w.Delay, LogBandwidth: w.LogBandwidth,
 	}
 }
 
@@ -100,7 +100,7 @@ func All() []Workload {
 	return slices.Concat([]Workload{
 		pairs(ownKeys, 1), pairs(ownKeys, 16), pairs(ownKeys, 256),
 		pairs(oneKey, 16), pairs(manyKeys, 16),
-		withHold(16), withHold(256), withTLS(16), withTLS(256), withSlowSyncs(1), withSlowSyncs(16), withSlowSyncs(256),
+		withHold(16), withHold(256), withTLS(16), withTLS(256),
 		withAsyncRelease(1), withAsyncRelease(16),
 		holderCrash(), leaderCrash(), leaderFreeze(),
 		bandwidth(1, false), bandwidth(3, false), bandwidth(3, true),

@@ -53,9 +53,12 @@ type Env struct {
 	// disk does. Unlike the methods of FileSystems, it is called with no mutex held, so blocking
 	// does not stop the clock of a synctest bubble.
 	OnLogWrite func(entryBytes int)
-	// OnApply is called after a replica has applied entries and delivered their events. It may
+	// OnLogSynced is called with a replica's durable term and the end of its durable log, when it starts and
+	// after each write. A value that has not changed may be 0. It must not block.
+	OnLogSynced func(group, replica, term, last uint64)
+	// OnApply is called after a replica has applied the entries up to last and delivered their events. It may
 	// block, which stalls the apply loop.
-	OnApply func()
+	OnApply func(group, replica, last uint64)
 	// BeforeEntry is called before a state machine applies an entry. It must not block, but may panic
 	// as a faulty state machine would.
 	BeforeEntry func()

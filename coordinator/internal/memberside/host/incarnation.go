@@ -223,6 +223,7 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		SnapshotEntries: cfg.Env.SnapshotEntries,
 		Gauge:           cfg.Env.Gauge,
 		OnApply:         cfg.Env.OnApply,
+		OnLogSynced:     cfg.Env.OnLogSynced,
 		OnLogWrite:      cfg.Env.OnLogWrite,
 		LogFS:           in.shortage.PebbleFS(cfg.fileSystems().Log),
 		FS:              raftdir.NewFS(cfg.fileSystems().Engine, in.shortage),

@@ -297,7 +297,7 @@ func TestLag_RespondsWithoutProgress(t *testing.T) {
 			defer victim.Store(0)
 			cl.configure = func(cfg *Config) {
 				cfg.Env.DisableLeaderBalancing = true
-				cfg.Env.OnApply = func() {
+				cfg.Env.OnApply = func(_, _, _ uint64) {
 					for want == catalog.LagNotApplying && victim.Load() == uint64(cfg.Node) {
 						time.Sleep(election)
 					}

@@ -98,7 +98,7 @@ func TestReadiness_OnlyNewVoterWaitsForSuccessor(t *testing.T) {
 		stopWriting()
 		blocked.Store(true)
 		cl.stop(3)
-		cl.configure = func(cfg *Config) { cfg.Env.OnApply = blockWhile(&blocked) }
+		cl.configure = func(cfg *Config) { cfg.Env.OnApply = func(_, _, _ uint64) { blockWhile(&blocked)() } }
 		cl.start(4)
 		cl.waitFor(func() bool { return cl.nodes[4].HasReplica(1) })
 
@@ -128,7 +128,7 @@ func TestReadiness_WaitsForCatchUpOnlyOnce(t *testing.T) {
 		var blocked atomic.Bool
 		defer blocked.Store(false)
 		blocked.Store(true)
-		cl.configure = func(cfg *Config) { cfg.Env.OnApply = blockWhile(&blocked) }
+		cl.configure = func(cfg *Config) { cfg.Env.OnApply = func(_, _, _ uint64) { blockWhile(&blocked)() } }
 		cl.start(follower)
 		catchUpErr := func() error { return cl.nodes[follower].Health().CatchUpErr }
 		time.Sleep(20 * election)

@@ -46,7 +46,7 @@ func TestLag_WaitsForBlockedApplyWorker(t *testing.T) {
 		cl.peers = []nodeID{1}
 		cl.configure = func(cfg *Config) {
 			cfg.Bootstrap.Groups = 2
-			cfg.Env.OnApply = blockWhile(&blocked)
+			cfg.Env.OnApply = func(_, _, _ uint64) { blockWhile(&blocked)() }
 		}
 		cl.start(1)
 		cl.waitCaughtUp(1)

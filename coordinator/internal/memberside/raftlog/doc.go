@@ -88,6 +88,6 @@
 // # Concurrency
 //
 // Methods are safe for concurrent use, provided that only one SaveRaftState call
-// at a time writes a given replica, as Dragonboat's step workers guarantee.
+// at a time writes a given replica, as package raftnode guarantees.
 // Batches that arrive during a sync share the next one (group commit).
 package raftlog

@@ -105,8 +105,7 @@ func (s *Store) ReadRaftState(group, replica, snapshot uint64) (raftio.RaftState
 	}
 	state := raftio.RaftState{State: meta.State, FirstIndex: snapshot}
 	first := max(snapshot, meta.removed+1)
-	// If no entry follows the snapshot, return only the hard state. Package raftnode passes
-	// math.MaxUint64 for that purpose.
+	// If no entry follows the snapshot, return only the hard state.
 	if first > meta.last || snapshot == meta.last {
 		return state, nil
 	}
@@ -127,6 +126,16 @@ func (s *Store) ReadRaftState(group, replica, snapshot uint64) (raftio.RaftState
 	state.FirstIndex = first
 	state.EntryCount = meta.last - first + 1
 	return state, nil
+}
+
+// State returns a replica's hard state and the index at which its log ends. Both are zero if it has no log.
+func (s *Store) State(group, replica uint64) (state raftpb.State, last uint64, err error) {
+	if err := s.enter(); err != nil {
+		return raftpb.State{}, 0, err
+	}
+	defer s.leave()
+	meta, _, err := s.load(replicaID{group, replica})
+	return meta.State, meta.last, err
 }
 
 // GetSnapshot returns the metadata of the replica's latest snapshot, or the zero

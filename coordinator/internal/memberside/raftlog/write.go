@@ -8,7 +8,7 @@ import (
 )
 
 // SaveRaftState atomically writes the entries, hard states and received snapshots
-// in updates. A replica may appear at most once. It waits for a sync only if the
+// in updates. Those of one replica take effect in order. It waits for a sync only if the
 // batch contains an entry, a snapshot, or a new term or vote.
 //
 // After an error, either nothing was written or the store has failed permanently.

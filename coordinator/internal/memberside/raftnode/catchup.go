@@ -43,6 +43,9 @@ func (s *catchUpSender) start(r *replica, f *follower, c *catchUp) {
 // drops messages when it is busy, and a stream can break. A follow-up without entries is therefore sent once
 // per election timeout. It arrives after the message, so its response shows whether the follower
 // has the entries.
+//
+// The first follow-up is sent at once if the follower turns out to have some of the entries. It may have been
+// syncing them, and it ignores a message that begins with an entry that it knows to be committed.
 func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower, c *catchUp) {
 	address, err := s.cfg.Resolve(f.id.Node())
 	if err != nil {
@@ -67,6 +70,7 @@ func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower, c *cat
 			return
 		case <-ctx.Done():
 			return
+		case <-c.overtaken:
 		case <-time.After(s.cfg.ElectionTimeout):
 		}
 		if !s.mayFollowUp(r, f, address) {

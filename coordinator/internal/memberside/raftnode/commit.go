@@ -30,26 +30,12 @@ import (
 // check could delay an ordinary election.
 const announceCommitAfter = 2
 
-// observeSaved records the entries, term and commit index that the log store has saved, and the
-// entries that Dragonboat passes on to be applied. It may modify updates; see memoryLogTrimmer.
-func (gs groupTable) observeSaved(updates []raftpb.Update) {
-	for i := range updates {
-		u := &updates[i]
-		r := gs.find(u.ShardID, u.ReplicaID)
-		if r == nil {
-			continue
-		}
-		r.trimmer.step(u)
-		r.recent.observe(u) // first, so that it has the entries that the commit index covers
-		if !raftpb.IsEmptyState(u.State) {
-			state := u.State
-			r.saved.Store(&state)
-		}
-		for j := len(u.CommittedEntries) - 1; j >= 0; j-- {
-			if e := &u.CommittedEntries[j]; e.IsUpdateEntry() {
-				r.lastCommand.Store(e.Index)
-				break
-			}
+// observeCommitted records the entries that Dragonboat passes on to be applied.
+func (r *replica) observeCommitted(entries []raftpb.Entry) {
+	for i := len(entries) - 1; i >= 0; i-- {
+		if e := &entries[i]; e.IsUpdateEntry() {
+			r.lastCommand.Store(e.Index)
+			return
 		}
 	}
 }

@@ -103,7 +103,7 @@ func TestInbound_CommitAnnouncement(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newTestInbound()
-			c.rules.groups.observeSaved([]raftpb.Update{{ShardID: 2, ReplicaID: 1, State: raftpb.State{Term: 4, Commit: 7}}})
+			c.rules.groups.get(2).saved.Store(&raftpb.State{Term: 4, Commit: 7})
 			announcement := CommitMessage{Route: routeFrom2, Term: 6, Index: test.commit, EntryTerm: test.entryTerm}
 			require.NoError(t, c.receiveMessages(node2, sideFrameOf(announcement)))
 

@@ -85,9 +85,10 @@ type Config struct {
 	SnapshotEntries uint64
 	// Gauge measures the free disk space for Dir. The default is datadir.FreeBytes.
 	Gauge datadir.SpaceGauge
-	// OnApply and OnLogWrite, if set, inject delays; see hooks.Env.
-	OnApply    func()
-	OnLogWrite func(entryBytes int)
+	// OnApply, OnLogWrite and OnLogSynced, if set, serve tests; see hooks.Env.
+	OnApply     func(group, replica, last uint64)
+	OnLogSynced func(group, replica, term, last uint64)
+	OnLogWrite  func(entryBytes int)
 	// BeforeEntry, if set, injects panics; see hooks.Env.
 	BeforeEntry func()
 	// LogFS holds the Raft log. The default is the operating system's file system.

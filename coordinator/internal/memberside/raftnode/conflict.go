@@ -43,31 +43,40 @@ func idOf(e *raftpb.Entry) entryID {
 	return entryID{index: e.Index, term: e.Term, key: e.Key, keyKnown: true}
 }
 
-// recentEntries holds the IDs of the entries that were saved last, so that most messages need no
-// read from the log store. It is safe for concurrent use.
+// recentSaved is the number of saved entries in recentEntries.
+const recentSaved = 32
+
+// recentEntries holds the IDs of the last entries of a log: those that replica.raftLog does not cover yet, and a few
+// more, so that most messages need no read from the log store. It is safe for concurrent use.
 type recentEntries struct {
 	mu  sync.Mutex
-	ids [32]entryID // by index, modulo the length
+	ids []entryID // consecutive
 }
 
-// observe records an update that the log store has saved.
-func (re *recentEntries) observe(u *raftpb.Update) {
+// observe records an update that is about to be written. unsaved is the number of entries that replica.raftLog lacks.
+func (re *recentEntries) observe(u *raftpb.Update, unsaved int) {
 	re.mu.Lock()
 	defer re.mu.Unlock()
 	if !raftpb.IsEmptySnapshot(u.Snapshot) { // it replaces all entries
-		clear(re.ids[:])
+		re.ids = nil
 	}
 	for i := range u.EntriesToSave {
 		id := idOf(&u.EntriesToSave[i])
-		re.ids[id.index%uint64(len(re.ids))] = id
+		for len(re.ids) > 0 && re.ids[len(re.ids)-1].index >= id.index { // overwritten
+			re.ids = re.ids[:len(re.ids)-1]
+		}
+		re.ids = append(re.ids, id)
 	}
+	re.ids = re.ids[max(0, len(re.ids)-unsaved-recentSaved):]
 }
 
 func (re *recentEntries) get(index uint64) (entryID, bool) {
 	re.mu.Lock()
 	defer re.mu.Unlock()
-	id := re.ids[index%uint64(len(re.ids))]
-	return id, id.index == index
+	if len(re.ids) == 0 || index < re.ids[0].index || index > re.ids[len(re.ids)-1].index {
+		return entryID{}, false
+	}
+	return re.ids[index-re.ids[0].index], true
 }
 
 // termAt returns the term of r's durable entry at index, or false if it has none. r must be running.
@@ -81,10 +90,10 @@ func (r *replica) termAt(index uint64) (uint64, bool) {
 	return term, err == nil && term != 0
 }
 
-// entryAt returns the ID of r's durable entry at index, or false if it has none. An entry above the
+// entryAt returns the ID of r's entry at index, or false if it has none. An entry above the
 // commit index may since have been replaced. r must be running.
 func (r *replica) entryAt(index uint64) (entryID, bool) {
-	if index == 0 {
+	if index == 0 || index > r.tail.last.Load() {
 		return entryID{}, false
 	}
 	if id, ok := r.recent.get(index); ok {
@@ -176,7 +185,7 @@ func (mr *messageRules) detectConflict(r *replica, m *raftpb.Message) bool {
 	if mr.checkEntry(r, m.From, previous, state.Commit) {
 		return true
 	}
-	_, last := r.raftLog.GetRange()
+	last := r.tail.last.Load()
 	for i := range m.Entries {
 		e := &m.Entries[i]
 		if e.Index > last {

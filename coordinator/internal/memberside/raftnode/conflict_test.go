@@ -12,12 +12,9 @@ import (
 func newConflictInbound() (*testInbound, *replica) {
 	c := newTestInbound()
 	c.rules.election = election
-	c.rules.groups.observeSaved([]raftpb.Update{{
-		ShardID: 2, ReplicaID: 1,
-		State:         raftpb.State{Term: 5, Commit: 8},
-		EntriesToSave: []raftpb.Entry{{Index: 8, Term: 4, Key: 88}},
-	}})
 	r := c.rules.groups.get(2)
+	r.saved.Store(&raftpb.State{Term: 5, Commit: 8})
+	r.recent.observe(&raftpb.Update{EntriesToSave: []raftpb.Entry{{Index: 8, Term: 4, Key: 88}}}, 0)
 	r.startTerm = 4
 	r.onChange = func() {}
 	return c, r
@@ -74,9 +71,18 @@ func TestConflict_Detection(t *testing.T) {
 
 	t.Run("a snapshot has replaced the entry", func(t *testing.T) {
 		c, r := newConflictInbound()
-		c.rules.groups.observeSaved([]raftpb.Update{{ShardID: 2, ReplicaID: 1, Snapshot: raftpb.Snapshot{Index: 8}}})
+		r.recent.observe(&raftpb.Update{Snapshot: raftpb.Snapshot{Index: 8}}, 0)
 		require.NoError(t, c.receiveMessages(node2, frameOf(t, withKey(replicateAfter(8, 4), 8, 0)))) // the key in fakeLog
 		require.False(t, r.conflictsWith(2))
+	})
+
+	t.Run("the entry is not synced yet", func(t *testing.T) {
+		c, r := newConflictInbound()
+		u := raftpb.Update{EntriesToSave: entryRange(9, 3*recentSaved, 4)}
+		r.tail.take(&u)
+		r.recent.observe(&u, len(u.EntriesToSave))
+		require.NoError(t, c.receiveMessages(node2, frameOf(t, replicateAfter(10, 4, raftpb.Entry{Index: 11, Term: 4, Key: 1}))))
+		require.True(t, r.conflictsWith(2))
 	})
 
 	t.Run("the sender adds the previous key", func(t *testing.T) {

@@ -70,12 +70,11 @@ func (l *failoverLoop) step(r *replica, out outbox[SuspicionMessage]) bool {
 	if !suspects {
 		return false
 	}
-	var err error
-	_, s.Log.Index = r.raftLog.GetRange()
-	s.Log.Term, err = r.raftLog.Term(s.Log.Index)
-	if err != nil {
-		return true // the log has just been truncated
+	last, ok := r.entryAt(r.tail.last.Load()) // the voters compare unsynced entries too
+	if !ok {
+		return true // the log has just changed
 	}
+	s.Log = leadership.Position{Term: last.term, Index: last.index}
 	a := r.detector.step(s)
 	for _, to := range a.SendTo {
 		out.add(to.Node(), SuspicionMessage{

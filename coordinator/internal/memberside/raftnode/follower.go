@@ -133,6 +133,15 @@ func (t *followerTable) find(id catalog.ReplicaID, term uint64) *follower {
 	return t.followers[id]
 }
 
+// forEach calls fn with each follower and its term. fn must not use t.
+func (t *followerTable) forEach(fn func(f *follower, term uint64)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, f := range t.followers {
+		fn(f, t.term)
+	}
+}
+
 // retainAfter returns the index after which the followers that are catching up need the log. It
 // returns false if there are none.
 //
@@ -177,6 +186,7 @@ type follower struct {
 type catchUp struct {
 	message    raftpb.Message // has entries, and is not modified
 	answered   chan struct{}  // closed when the follower has acknowledged it, or has rejected a follow-up
+	overtaken  chan struct{}  // receives a value when the follower has acknowledged only some of the entries
 	connected  atomic.Bool    // the stream was open; the log is not retained for a follower that is down
 	followedUp atomic.Bool    // a follow-up has been sent
 }
@@ -279,7 +289,7 @@ func (f *follower) chooseAction(m *raftpb.Message, overdue int, fits bool) (repl
 		return actionSend, nil
 	}
 
-	f.catchUp = &catchUp{message: *m, answered: make(chan struct{})}
+	f.catchUp = &catchUp{message: *m, answered: make(chan struct{}), overtaken: make(chan struct{}, 1)}
 	f.catchUp.message.Entries = slices.Clone(m.Entries)
 	return actionCatchUp, f.catchUp
 }
@@ -346,6 +356,8 @@ func (f *follower) recordResponse(m *raftpb.Message, t timing) {
 		close(f.catchUp.answered)
 		f.catchUp = nil
 		f.retainUntil = time.Now().Add(t.catchUpIdle())
+	} else if f.match > f.catchUp.message.LogIndex && !f.catchUp.followedUp.Load() {
+		wait.Notify(f.catchUp.overtaken)
 	}
 }
 

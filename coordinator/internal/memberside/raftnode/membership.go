@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"sync"
 
 	"github.com/lni/dragonboat/v4"
 	"github.com/lni/dragonboat/v4/raftio"
+	"github.com/lni/dragonboat/v4/raftpb"
 	sm "github.com/lni/dragonboat/v4/statemachine"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -32,12 +32,13 @@ func (n *Node) Update(c *catalog.Catalog) error {
 
 // replicaManager starts and deletes the replicas of a node.
 type replicaManager struct {
-	cfg      Config
-	groups   groupTable
-	engine   *engine
-	events   *listener
-	logStore *raftlog.Store
-	workers  *sync.WaitGroup // runs the leader loops
+	cfg       Config
+	groups    groupTable
+	engine    *engine
+	events    *listener
+	logStore  *raftlog.Store
+	logWriter *logWriter
+	workers   *sync.WaitGroup // runs the leader loops
 }
 
 func (rm *replicaManager) update(c *catalog.Catalog) error {
@@ -135,13 +136,17 @@ func (rm *replicaManager) startReplica(host *dragonboat.NodeHost, g *groupSlot, 
 		}
 	}
 	r.session = host.GetNoOPSession(uint64(r.group))
-	// observeSaved sees the term and commit index only when they change, so read their
-	// initial values here. The snapshot index MaxUint64 makes ReadRaftState skip the
-	// entries. An error can be ignored: either the replica is new, or Dragonboat
-	// fails on the same record.
-	if stored, err := rm.logStore.ReadRaftState(uint64(r.group), uint64(r.id), math.MaxUint64); err == nil {
-		r.saved.Store(&stored.State)
-		r.startTerm = stored.State.Term
+	state, last, err := rm.logStore.State(uint64(r.group), uint64(r.id))
+	if err != nil {
+		return err
+	}
+	if !raftpb.IsEmptyState(state) {
+		r.saved.Store(&state)
+	}
+	r.startTerm = state.Term
+	r.tail.init(state, last)
+	if rm.cfg.OnLogSynced != nil {
+		rm.cfg.OnLogSynced(uint64(r.group), uint64(r.id), state.Term, last)
 	}
 	r.replica.Store(r)
 	g.subscribers.SetTable(r.table)
@@ -177,6 +182,7 @@ func (rm *replicaManager) deleteReplica(g *groupSlot, id catalog.ReplicaID) (err
 		if rm.engine.ctx.Err() != nil {
 			return ErrClosed
 		}
+		rm.logWriter.flush() // a write that followed the removal would not continue any log
 		g.replica.Store(nil)
 		g.subscribers.SetTable(nil)
 		rm.events.enqueue(raftio.LeaderInfo{ShardID: group}) // no leader; see listener.NodeDeleted

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sort"
 	"sync/atomic"
 	"time"
 
@@ -26,8 +25,8 @@ import (
 //     inbound.dispatch those for side messages; see frames.go.
 //   - The functions named new...Message build the messages that Dragonboat did not send.
 //
-// Five rules are marked SAFETY: clampCommit, detectRollback, learnCommit, detectSecondLeader and
-// detectConflict. The last two are in conflict.go. A mistake in one of them can lose a committed
+// Seven rules are marked SAFETY: clampCommit, clampAcknowledgment, detectRollback, learnCommit,
+// detectSecondLeader and detectConflict in conflict.go, and holdAcknowledgments in logtail.go. A mistake in one of them can lose a committed
 // entry or make replicas diverge.
 // The other rules keep a group available, or keep Dragonboat from panicking.
 //
@@ -41,6 +40,7 @@ type messageRules struct {
 	local      *localDelivery
 	onRollback func(error)
 	rolledBack atomic.Bool
+	afterSync  closeGuard // see deliverAfterSync
 	// startCatchUp is catchUpSender.start. newRaftTransport sets it.
 	startCatchUp func(*replica, *follower, *catchUp)
 	// pinger is set by newRaftTransport too.
@@ -155,7 +155,7 @@ func (mr *messageRules) clampCommit(m *raftpb.Message) {
 	}
 	var durable uint64
 	if r := mr.groups.find(m.ShardID, m.From); r != nil && r.running.Load() {
-		_, durable = r.raftLog.GetRange()
+		durable = r.tail.durable.Load()
 	}
 	if m.Commit <= durable {
 		return
@@ -173,8 +173,7 @@ func (mr *messageRules) clampCommit(m *raftpb.Message) {
 	// D could then hold two membership changes that it considers uncommitted, and Dragonboat
 	// panics if such a replica becomes the leader.
 	if m.LogTerm != m.Term || durable == 0 {
-		written := sort.Search(len(m.Entries), func(i int) bool { return m.Entries[i].Index > durable })
-		m.Entries = m.Entries[:written]
+		m.Entries = upTo(m.Entries, durable)
 	}
 }
 
@@ -283,6 +282,9 @@ func (mr *messageRules) incoming(from transport.Identity, batch raftpb.MessageBa
 		mr.recordResponse(m)
 	}
 	batch.Requests = slices.DeleteFunc(batch.Requests, mr.withhold)
+	for i := range batch.Requests {
+		mr.clampAcknowledgment(&batch.Requests[i]) // SAFETY
+	}
 	if !mr.rolledBack.Load() { // SAFETY; see detectRollback
 		mr.local.deliverBatch(batch)
 	}
@@ -337,6 +339,34 @@ func (mr *messageRules) trackFollower(r *replica, m *raftpb.Message) bool {
 	}
 	f.recordResponse(m, t)
 	return true
+}
+
+// clampAcknowledgment limits an acknowledgment to its recipient's durable log. The rest follows
+// after the sync; see newDeferredAcknowledgments. trackFollower must have recorded m first, or a sync
+// that ended between the two would miss it.
+//
+// SAFETY. Dragonboat counts the leader's copy of an entry as soon as that is in memory:
+//
+//  1. Leader A is still syncing entry 11 when B acknowledges it. A commits it, and B applies it.
+//  2. A loses power and restarts without the entry.
+//  3. A and C elect a leader that lacks a committed entry.
+//
+// The rule covers learners too. A sole voter commits at once, and its heartbeats pass on that index
+// as far as the learner has acknowledged it.
+func (mr *messageRules) clampAcknowledgment(m *raftpb.Message) {
+	if r := mr.groups.find(m.ShardID, m.To); r != nil && isAcknowledgment(m) {
+		m.LogIndex = min(m.LogIndex, r.tail.durable.Load())
+	}
+}
+
+// deliverAfterSync passes the messages of logWriter to Dragonboat, unless the transport is closed. Dragonboat
+// closes the log last, and would panic on a message by then.
+func (mr *messageRules) deliverAfterSync(messages []raftpb.Message) {
+	if len(messages) == 0 || mr.rolledBack.Load() || !mr.afterSync.enter() {
+		return
+	}
+	defer mr.afterSync.leave()
+	mr.local.deliver(messages...)
 }
 
 // incomingChunk checks a snapshot chunk from a peer. It returns the replica that may store
@@ -593,6 +623,30 @@ func newCommitMessage(r *replica, announcement CommitMessage) raftpb.Message {
 		LogTerm:  announcement.EntryTerm,
 		Commit:   announcement.Index,
 	}
+}
+
+// newStepMessage returns a message whose only effect is that r takes a step.
+func newStepMessage(r *replica) raftpb.Message {
+	return raftpb.Message{Type: raftpb.NoOP, ShardID: uint64(r.group), To: uint64(r.id)}
+}
+
+// newDeferredAcknowledgments returns what clampAcknowledgment has withheld from r and may pass now that
+// its durable index has risen from previous. Repeating older ones would make dead followers seem active, and
+// r would keep leading without a quorum.
+func newDeferredAcknowledgments(r *replica, previous, durable uint64) (messages []raftpb.Message) {
+	r.followers.forEach(func(f *follower, term uint64) {
+		if match, _ := f.progress(); match > previous {
+			messages = append(messages, raftpb.Message{
+				Type:     raftpb.ReplicateResp,
+				ShardID:  uint64(r.group),
+				From:     uint64(f.id),
+				To:       uint64(r.id),
+				Term:     term,
+				LogIndex: min(match, durable),
+			})
+		}
+	})
+	return messages
 }
 
 // newUnreachableMessage returns the message that makes r, if it leads, resend the entries

@@ -53,7 +53,7 @@ func TestInbound_SideMessages(t *testing.T) {
 			check := func(frame []byte, prepare func(*testInbound), wantEffect bool, wantErr error) {
 				t.Helper()
 				c := newTestInbound()
-				c.rules.groups.observeSaved([]raftpb.Update{{ShardID: 2, ReplicaID: 1, State: raftpb.State{Term: 4, Commit: 7}}})
+				c.rules.groups.get(2).saved.Store(&raftpb.State{Term: 4, Commit: 7})
 				c.rules.groups.get(2).leader.set(1, 4)
 				if prepare != nil {
 					prepare(c)

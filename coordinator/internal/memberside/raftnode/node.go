@@ -90,7 +90,7 @@ func (n *Node) open() error {
 	rules := newMessageRules(cfg, n.groups)
 	raft := newRaftTransport(cfg, rules)
 	hostConfig := cfg.hostConfig(events, raft)
-	logs := newTimedLogFactory(cfg, hostConfig.Expert.LogDBFactory, n.groups)
+	logs := newLogFactory(cfg, hostConfig.Expert.LogDBFactory, rules)
 	hostConfig.Expert.LogDBFactory = logs
 	engine, err := startEngine(hostConfig, n.groups, cfg.timing(), cfg.failure)
 	if err != nil && logs.store != nil {
@@ -104,9 +104,9 @@ func (n *Node) open() error {
 
 	n.senders = raft.senders
 	n.engine = engine
-	n.steps = logs.steps
-	n.writes = logs.writes
-	n.manager = &replicaManager{cfg: cfg, groups: n.groups, engine: engine, events: events, logStore: logs.store, workers: &n.workers}
+	n.steps = logs.log.steps
+	n.writes = logs.log.writes
+	n.manager = &replicaManager{cfg: cfg, groups: n.groups, engine: engine, events: events, logStore: logs.store, logWriter: logs.log, workers: &n.workers}
 	n.transfers = &transferrer{engine: engine, health: n.health, senders: n.senders, timing: cfg.timing()}
 	n.failover = &failoverLoop{
 		groups:   n.groups,
@@ -119,7 +119,7 @@ func (n *Node) open() error {
 	}
 	n.disk = newDiskMonitor(n)
 	watcher := &groupWatcher{
-		writes:         logs.writes,
+		writes:         n.writes,
 		groups:         n.groups,
 		health:         n.health,
 		election:       cfg.ElectionTimeout,
@@ -127,7 +127,7 @@ func (n *Node) open() error {
 		catchUpSenders: raft.catchUp.senders,
 	}
 	limiter := &logLimiter{groups: n.groups, engine: engine, store: logs.store, cfg: cfg}
-	latency := newLatencyMonitor(n, logs.writes)
+	latency := newLatencyMonitor(n, n.writes)
 	// The first replicas replay their logs while the others start. A panic during that replay is
 	// left to watchFailure, so that the result of Open does not depend on its timing.
 	if err := n.Update(cfg.Catalog); err != nil && !errors.Is(err, locktable.ErrApply) {

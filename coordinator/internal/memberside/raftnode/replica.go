@@ -48,6 +48,7 @@ type replica struct {
 	firstCommit firstCommit
 	barriers    sharedBarriers
 	counters    counters
+	tail        logTail
 	recent      recentEntries
 	conflicts   sync.Map // the keys are of type catalog.ReplicaID; see conflictsWith
 	trimmer     memoryLogTrimmer

@@ -54,7 +54,7 @@ func (s *stateMachine) Update(entries []sm.Entry) ([]sm.Entry, error) {
 	s.try(func() error { // a Sink may panic
 		r.table.Apply(committed)
 		if s.cfg.OnApply != nil {
-			s.cfg.OnApply()
+			s.cfg.OnApply(uint64(r.group), uint64(r.id), entries[len(entries)-1].Index)
 		}
 		return nil
 	})

@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"log/slog"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -9,6 +10,7 @@ import (
 	"github.com/lni/dragonboat/v4/config"
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
+	"golang.org/x/time/rate"
 
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftlog"
@@ -16,75 +18,71 @@ import (
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
-// timedLogFactory creates the node's log store, wrapped in a timedLog.
-type timedLogFactory struct {
+// logFactory creates the node's log store, wrapped in a timedLog and a logWriter.
+type logFactory struct {
 	config.LogDBFactory
-	writes  *writeMonitor
-	groups  groupTable
-	dir     raftdir.Dir
-	failure *failure
-	steps   *stepWorkerMonitor
-	onWrite func(entryBytes int) // see Config.OnLogWrite
-
+	log   *logWriter     // completed by Create
 	store *raftlog.Store // set by Create
 }
 
-func newTimedLogFactory(cfg Config, factory config.LogDBFactory, groups groupTable) *timedLogFactory {
-	writes := &writeMonitor{
-		slowWrite: slowWriteTicks * cfg.timing().tick(),
-		delayed:   make(chan struct{}, 1),
+func newLogFactory(cfg Config, factory config.LogDBFactory, rules *messageRules) *logFactory {
+	timed := timedLog{
+		writes:   newWriteMonitor(cfg),
+		groups:   rules.groups,
+		dir:      cfg.dir(),
+		failure:  cfg.failure,
+		steps:    &stepWorkerMonitor{workers: make([]stepWorker, cfg.workers)},
+		onWrite:  cfg.OnLogWrite,
+		onSynced: cfg.OnLogSynced,
 	}
-	return &timedLogFactory{LogDBFactory: factory, writes: writes, groups: groups, dir: cfg.dir(), failure: cfg.failure, onWrite: cfg.OnLogWrite}
+	return &logFactory{LogDBFactory: factory, log: &logWriter{timedLog: timed, rules: rules}}
 }
 
 // Create implements config.LogDBFactory.
-func (f *timedLogFactory) Create(cfg config.NodeHostConfig, busy config.LogDBCallback, dirs, walDirs []string) (raftio.ILogDB, error) {
-	log, err := f.LogDBFactory.Create(cfg, busy, dirs, walDirs)
+func (f *logFactory) Create(cfg config.NodeHostConfig, busy config.LogDBCallback, dirs, walDirs []string) (raftio.ILogDB, error) {
+	store, err := f.LogDBFactory.Create(cfg, busy, dirs, walDirs)
 	if err != nil {
 		return nil, err
 	}
-	f.steps = &stepWorkerMonitor{workers: make([]stepWorker, cfg.Expert.Engine.ExecShards)}
-	f.store = log.(*raftlog.Store)
-	return timedLog{ILogDB: log, writes: f.writes, groups: f.groups, dir: f.dir, failure: f.failure, steps: f.steps, onWrite: f.onWrite}, nil
+	f.store = store.(*raftlog.Store)
+	f.log.ILogDB = store
+	return f.log, nil
 }
 
-// timedLog measures the writes to the log store, and tells the replicas what it has saved.
+// timedLog measures the writes to the log store.
 // An error from the store fails the Node, and nothing is written after the Node has failed.
 // It also edits what Dragonboat reads; see GetSnapshot and IterateEntries.
 type timedLog struct {
 	raftio.ILogDB
-	writes  *writeMonitor
-	groups  groupTable
-	dir     raftdir.Dir
-	failure *failure
-	steps   *stepWorkerMonitor
-	onWrite func(entryBytes int)
+	writes   *writeMonitor
+	groups   groupTable
+	dir      raftdir.Dir
+	failure  *failure
+	steps    *stepWorkerMonitor
+	onWrite  func(entryBytes int)                    // see Config.OnLogWrite
+	onSynced func(group, replica, term, last uint64) // see Config.OnLogSynced
 }
 
-// SaveRaftState implements raftio.ILogDB. Dragonboat also calls it on every tick.
+// SaveRaftState implements raftio.ILogDB. It waits for the sync.
 func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
-	saves := &t.steps.workers[worker-1].saves
-	saves.Add(1)
-	defer saves.Add(1)
-	defer t.writes.notifyIfSlow(time.Now())
-	entryBytes := 0
-	for i := range updates {
-		for _, entry := range updates[i].EntriesToSave {
-			entryBytes += entry.Size()
-		}
-	}
-	if entryBytes > 0 {
+	defer t.writes.reportIfSlow(time.Now())
+	bytes := entryBytes(updates)
+	if bytes > 0 {
 		w := t.writes.begin(worker)
-		defer w.End()
+		defer t.writes.end(w)
 	}
 	if t.onWrite != nil {
-		t.onWrite(entryBytes)
+		t.onWrite(bytes)
 	}
 	if err := t.write(func() error { return t.ILogDB.SaveRaftState(updates, worker) }); err != nil {
 		return err
 	}
-	t.writes.bytes.Add(uint64(entryBytes))
-	t.groups.observeSaved(updates)
+	t.writes.bytes.Add(uint64(bytes))
+	for i := 0; t.onSynced != nil && i < len(updates); i++ {
+		u := &updates[i]
+		last, _ := lastOf(u)
+		t.onSynced(u.ShardID, u.ReplicaID, u.Term, last.index)
+	}
 	return nil
 }
 
@@ -158,21 +156,39 @@ func (t timedLog) IterateEntries(entries []raftpb.Entry, size, group, replica, l
 	return entries, size, err
 }
 
-// slowWriteTicks is the duration above which a log write is followed by extra heartbeats;
-// see groupWatcher.sendExtraHeartbeats.
+// slowWriteTicks is the duration above which a log write stops the step workers, and is followed by extra heartbeats;
+// see logWriter.enqueue and groupWatcher.sendExtraHeartbeats.
 const slowWriteTicks = electionTicks / 3
+
+// syncsPerElection is the number of syncs that must fit into an election timeout. A candidate and then
+// a voter each finish the write in progress, and sync their vote.
+const syncsPerElection = 4
 
 // writeMonitor passes the timing of log writes to latencyMonitor and groupWatcher. It is safe for
 // concurrent use.
 type writeMonitor struct {
+	election  time.Duration
+	log       *slog.Logger
+	warnings  rate.Sometimes
 	slowWrite time.Duration
 	bytes     atomic.Uint64 // of all entries that have been written
 	begun     atomic.Bool   // a write of entries has begun
+	sinceFast atomic.Uint64 // writes of entries since the last that took less than fastWrite
 	delayed   chan struct{} // a slow write has ended
-	writers   sync.Map      // Dragonboat's worker ID to *wait.Watchdog
+	writers   sync.Map      // worker ID to *wait.Watchdog
 }
 
-// begin records that a worker begins to write entries. The caller must call End on the result.
+func newWriteMonitor(cfg Config) *writeMonitor {
+	return &writeMonitor{
+		election:  cfg.ElectionTimeout,
+		log:       cfg.Logger,
+		warnings:  rate.Sometimes{Interval: time.Minute},
+		slowWrite: slowWriteTicks * cfg.timing().tick(),
+		delayed:   make(chan struct{}, 1),
+	}
+}
+
+// begin records that a worker begins to write entries. The caller must pass the result to end.
 func (m *writeMonitor) begin(worker uint64) *wait.Watchdog {
 	stored, ok := m.writers.Load(worker)
 	if !ok {
@@ -184,10 +200,39 @@ func (m *writeMonitor) begin(worker uint64) *wait.Watchdog {
 	return w
 }
 
-// notifyIfSlow is called at the end of every write, with or without entries.
-func (m *writeMonitor) notifyIfSlow(start time.Time) {
-	if time.Since(start) > m.slowWrite {
+func (m *writeMonitor) end(w *wait.Watchdog) {
+	if start, _ := w.Since(); time.Since(start) < fastWrite {
+		m.sinceFast.Store(0)
+	} else {
+		m.sinceFast.Add(1)
+	}
+	w.End()
+}
+
+// A disk is fast if one of its last recentWrites took less than fastWrite. An average would not do, because
+// it also rises when the process is short of CPU time.
+const (
+	fastWrite    = 750 * time.Microsecond
+	recentWrites = 16
+)
+
+// isFast reports whether a sync is too short to be worth a background write, which costs each
+// replica another step. With syncs of 0.15 ms, that lowered the throughput by up to 7%.
+func (m *writeMonitor) isFast() bool { return m.sinceFast.Load() < recentWrites }
+
+// reportIfSlow is called at the end of every write, with or without entries. Its warning covers the case
+// that all disks are slow, in which latencyMonitor finds no outlier.
+func (m *writeMonitor) reportIfSlow(start time.Time) {
+	elapsed := time.Since(start)
+	if elapsed > m.slowWrite {
 		wait.Notify(m.delayed)
+	}
+	if elapsed > m.election/2 {
+		m.warnings.Do(func() {
+			m.log.Warn("slow disk: elections can fail; if this repeats, use a faster disk or raise ElectionTimeout on all members",
+				"log_write", elapsed.Round(time.Millisecond), "election_timeout", m.election,
+				"needed_election_timeout", (syncsPerElection * elapsed).Round(time.Millisecond))
+		})
 	}
 }
 

@@ -8,8 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/lni/dragonboat/v4"
-
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -182,7 +180,7 @@ func (tr *transferrer) beginTransfer(ctx context.Context, r *replica) *transfer 
 		return nil
 	}
 	t := &transfer{
-		log:       r.raftLog,
+		log:       &r.tail,
 		roundTrip: tr.senders.roundTrip(),
 		slack:     tr.health.transferSlack(),
 		peers:     make(map[catalog.ReplicaID]peerProgress),
@@ -199,7 +197,7 @@ func (tr *transferrer) beginTransfer(ctx context.Context, r *replica) *transfer 
 	tr.engine.poll(ctx, func() bool {
 		leader, leads := r.leader.get()
 		t.term = leader.Term
-		_, t.startIndex = t.log.GetRange()
+		t.startIndex = t.log.durable.Load()
 		return !leads || r.transfer.current.CompareAndSwap(nil, t)
 	})
 	if r.transfer.current.Load() != t {
@@ -243,7 +241,7 @@ func (tr *transferrer) findCandidates(ctx context.Context, r *replica, t *transf
 // transfer holds the peer state that the transport observes during a leadership
 // transfer. Peer state is not tracked at other times.
 type transfer struct {
-	log        dragonboat.ReadonlyLogReader
+	log        *logTail
 	term       uint64
 	voters     int
 	startIndex uint64        // last log index when the transfer began
@@ -314,6 +312,5 @@ func (t *transfer) setProgress(peer catalog.ReplicaID, index uint64) bool {
 		p.caughtUp = index >= t.startIndex
 		t.peers[peer] = p
 	}
-	_, last := t.log.GetRange()
-	return peer == t.target && index >= last
+	return peer == t.target && index >= t.log.last.Load()
 }

@@ -97,6 +97,7 @@ func (t *raftTransport) Start() error {
 
 // Close waits until no more messages are being sent or received.
 func (t *raftTransport) Close() error {
+	t.rules.afterSync.close()
 	t.senders.close()
 	t.catchUp.close()
 	t.network.HandleRaft(nil)

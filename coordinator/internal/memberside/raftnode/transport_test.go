@@ -118,6 +118,7 @@ func idleGroups(n int) groupTable {
 	for _, g := range groups {
 		r := &replica{groupSlot: g, id: 1, raftLog: fakeLog{}, leader: newLeaderView(1), lag: newLagMonitor(election)}
 		r.log = slog.New(slog.DiscardHandler)
+		r.tail.init(raftpb.State{}, 10)
 		r.running.Store(true)
 		r.detector = &lockedDetector{detector: leadership.NewFailover(r.id, election)}
 		g.replica.Store(r)

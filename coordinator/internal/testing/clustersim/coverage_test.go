@@ -85,6 +85,7 @@ var rarestPaths = map[string]string{
 	"storage failures checked":             "storage-failure",
 	"unreachable members exchanged":        "long-outage",
 	"unreachable members without a spare":  "long-outage",
+	"unsynced writes lost together":        "power-loss-during-syncs",
 	"zone failures survived":               "failed-zone",
 }
 

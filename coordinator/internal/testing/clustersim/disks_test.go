@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -71,6 +72,43 @@ func (r *run) takeBackups() {
 			n.backup = &backup{r.copyDisk(n, afterKill), n.process}
 		}
 	}
+}
+
+// losePowerDuringSyncs gives the disks different speeds, and keeps them busy. Some or all members then lose power
+// at the same instant, each with other entries unsynced. In half of the cases they restart while the
+// others are cut off, so a quorum that has lost a committed entry would replace it.
+func (r *run) losePowerDuringSyncs(*node) effect {
+	const bursts = 24 // enough for background writes to begin
+	longest := r.ElectionTimeout / 10
+	running := history.Shuffled(r.rng, filter(r.members, (*node).running))
+	if len(running) == 0 {
+		return skipped
+	}
+	for _, n := range running {
+		delay := longest / history.Pick[time.Duration](r.rng, 1, 4, 16)
+		n.SetFaults(func(f *testcluster.Faults) { f.WriteDelay = delay })
+	}
+	for range bursts {
+		r.writeWithoutWaiting(history.Pick(r.rng, running...))
+		time.Sleep(r.upTo(longest))
+	}
+
+	victims := running[r.rng.IntN(1+len(running)/2):]
+	r.logf("  of %v", victims)
+	if r.crashTogether(victims, afterPowerLoss) > 1 {
+		r.reached.add("unsynced writes lost together", 1)
+	}
+	if r.rng.IntN(2) == 0 {
+		for _, n := range running[:len(running)-len(victims)] {
+			r.network.Isolate(n.address)
+		}
+		for _, n := range victims {
+			r.healMachine(n)
+			r.start(n)
+			r.startWorkers(n.process)
+		}
+	}
+	return affects(r.nodes()...)
 }
 
 // hostedGroups returns the groups in which a member has a voting replica.

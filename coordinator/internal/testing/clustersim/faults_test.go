@@ -98,13 +98,10 @@ var faultKinds = []faultKind{
 		return affects(n)
 	}},
 	{"power loss everywhere", anyMember, func(r *run, _ *node) effect {
-		for _, n := range r.members {
-			if n.process != nil {
-				r.crash(n, afterPowerLoss)
-			}
-		}
+		r.crashTogether(filter(r.members, func(n *node) bool { return n.process != nil }), afterPowerLoss)
 		return affects(r.nodes()...)
 	}},
+	{"power loss during syncs", anyMember, (*run).losePowerDuringSyncs},
 	{"pause", anyNode, func(r *run, n *node) effect {
 		r.network.Isolate(n.address)
 		n.SetFaults(func(f *testcluster.Faults) { f.Paused = true })

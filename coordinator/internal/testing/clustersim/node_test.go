@@ -233,27 +233,43 @@ const (
 	afterPowerLoss = 0
 )
 
-// crash ends the process on n at once. It copies the disk while no goroutine runs, and restores the
-// copy afterwards; see testcluster.Process.Kill.
-func (r *run) crash(n *node, unsyncedPercent int) {
-	p := n.process
+// crash ends the process on n at once.
+func (r *run) crash(n *node, unsyncedPercent int) { r.crashTogether([]*node{n}, unsyncedPercent) }
+
+// crashTogether ends the processes on nodes at the same instant, and returns how many were writing entries.
+// It copies the disks while no goroutine runs, and restores the copies afterwards; see testcluster.Process.Kill.
+func (r *run) crashTogether(nodes []*node, unsyncedPercent int) (writing int) {
 	synctest.Wait()
-	r.beginExit(p)
-	p.Crashed.Store(true)
-	var disk testcluster.Disk
-	if !n.client {
-		disk = r.copyDisk(n, unsyncedPercent)
+	disks := make([]testcluster.Disk, len(nodes))
+	for i, n := range nodes {
+		if !n.client {
+			disks[i] = r.copyDisk(n, unsyncedPercent)
+		}
+		if n.process.Writing() {
+			writing++
+		}
+		n.process.Crashed.Store(true)
+		n.process.Mute()
 	}
-	err := p.Kill()
-	if p.closeFailed {
-		time.Sleep(r.ElectionTimeout) // the stop continues in the background
-	} else {
-		require.NoError(r.t, err, "kill %v", n)
+	errs := make([]error, len(nodes))
+	var kills sync.WaitGroup
+	for i, n := range nodes {
+		r.beginExit(n.process)
+		kills.Go(func() { errs[i] = n.process.Kill() })
 	}
-	r.stopped(n)
-	if !n.client {
-		r.mount(n, disk)
+	kills.Wait()
+	for i, n := range nodes {
+		if n.process.closeFailed {
+			time.Sleep(r.ElectionTimeout) // the stop continues in the background
+		} else {
+			require.NoError(r.t, errs[i], "kill %v", n)
+		}
+		r.stopped(n)
+		if !n.client {
+			r.mount(n, disks[i])
+		}
 	}
+	return writing
 }
 
 // close stops the process on n gracefully.

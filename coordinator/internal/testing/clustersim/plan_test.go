@@ -187,7 +187,7 @@ func newSettings(rng *rand.Rand) settings {
 		Workers:         1 + rng.IntN(2),
 		ElectionTimeout: history.Pick(rng, time.Second, time.Second, 2*time.Second, 5*time.Second),
 		LinkDelay:       history.Pick(rng, time.Millisecond, time.Millisecond, 20*time.Millisecond),
-		WriteDelay:      history.Pick(rng, 100*time.Microsecond, 5*time.Millisecond),
+		WriteDelay:      history.Pick(rng, 100*time.Microsecond, 1450*time.Microsecond, 5*time.Millisecond, 5*time.Millisecond), // with the second, only some writes run in the background
 		SnapshotEntries: history.Pick[uint64](rng, 30, 200, 0),
 	}
 	p.TLS = rng.IntN(3) == 0

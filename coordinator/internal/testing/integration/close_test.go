@@ -112,7 +112,7 @@ func TestClose_WithoutQuorum(t *testing.T) {
 		var stuck atomic.Bool
 		blocked, unblock := make(chan struct{}), make(chan struct{})
 		c := harness.New(t, 3, harness.Prepare(func(node int, p *testcluster.Process) {
-			p.Env.OnApply = func() {
+			p.Env.OnApply = func(_, _, _ uint64) {
 				if node == 1 && stuck.CompareAndSwap(true, false) {
 					close(blocked)
 					<-unblock

@@ -17,6 +17,7 @@ import (
 // Monitor checks the messages between replicas against the safety properties of Raft (figure
 // 3 of the Raft paper). Package raftnode edits, drops and creates such messages. If it broke one
 // of the properties, the history would show that only if a lock depended on the affected entry.
+// It also checks that nothing precedes the sync on which it depends; see syncedLogs.
 //
 // It is safe for concurrent use.
 type Monitor struct {
@@ -143,9 +144,15 @@ func (o *Monitor) checkGroup(id raftGroupID, check func(*raftGroup) error) {
 			committed: map[uint64]uint64{},
 		}
 	}
-	if err := check(o.groups[id]); err != nil && !o.failed {
+	if err := check(o.groups[id]); err != nil {
+		o.failLocked(id.group, err)
+	}
+}
+
+func (o *Monitor) failLocked(group uint64, violation error) {
+	if !o.failed && o.report != nil {
 		o.failed = true
-		o.report(fmt.Sprintf("group %d: %v", id.group, err))
+		o.report(fmt.Sprintf("group %d: %v", group, violation))
 	}
 }
 

@@ -87,7 +87,7 @@ func (p *Process) interceptRaft(address, service string, frame []byte, send func
 		n.Monitor.observeSnapshot(l)
 		return send(frame)
 	}
-	frame = n.inspect(frame)
+	frame = n.inspect(frame, p.synced)
 	for range n.copies(l) {
 		if err := send(frame); err != nil {
 			return err
@@ -97,7 +97,7 @@ func (p *Process) interceptRaft(address, service string, frame []byte, send func
 }
 
 // inspect shows the messages in a frame to the monitor, and returns it without the lost ones.
-func (n *Network) inspect(frame []byte) []byte {
+func (n *Network) inspect(frame []byte, sender *syncedLogs) []byte {
 	payload := frame[1:]
 	switch raftnode.FrameType(frame[0]) {
 	case raftnode.FrameRaft:
@@ -105,6 +105,7 @@ func (n *Network) inspect(frame []byte) []byte {
 		raftpb.MustUnmarshal(&batch, payload)
 		for _, m := range batch.Requests {
 			n.Monitor.observe(batch.DeploymentId, m)
+			sender.checkSent(m)
 		}
 		batch.Requests = slices.DeleteFunc(batch.Requests, n.isLost)
 		return append([]byte{frame[0]}, raftpb.MustMarshal(&batch)...)

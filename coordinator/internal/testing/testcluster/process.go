@@ -42,6 +42,9 @@ type Process struct {
 
 	host   *memnet.Host // nil with TCP
 	killed atomic.Bool
+	synced *syncedLogs
+
+	writingBytes atomic.Int64 // in the running calls of onLogWrite
 }
 
 // A StorageFault makes some operations of a member fail with EIO.
@@ -53,7 +56,7 @@ type StorageFault struct {
 
 // NewProcess returns a process with the given network address. Start it with Open or Connect.
 func (n *Node) NewProcess(address string) *Process {
-	p := &Process{Node: n, Address: address}
+	p := &Process{Node: n, Address: address, synced: newSyncedLogs(n.network.Monitor)}
 	p.Env = hooks.Env{
 		Clock:          n,
 		Wall:           n.wall,
@@ -63,6 +66,7 @@ func (n *Node) NewProcess(address string) *Process {
 		FileSystems:    p.fileSystems(),
 		OnApply:        p.onApply,
 		OnLogWrite:     p.onLogWrite,
+		OnLogSynced:    p.synced.observe,
 		BeforeEntry:    p.beforeEntry,
 		OnStep:         p.onStep,
 		OnOpen:         func(c hooks.Controls) { p.Controls = c },
@@ -108,17 +112,25 @@ func (p *Process) Close() error {
 // more while they do, which a crashed process could not. Kill discards what they send. To discard
 // what they write, copy the disk first and restore it afterwards.
 func (p *Process) Kill() error {
-	p.observeDown()
-	p.killed.Store(true)
-	if p.host != nil {
-		p.host.Mute()
-	}
+	p.Mute()
 	go func() {
 		<-p.Coordinator.Done()
 		p.Node.changed.Broadcast() // blocked writes may now finish
 	}()
 	return p.ignoreStorageFault(p.Controls.Kill())
 }
+
+// Mute is the first step of Kill. It discards all that the process sends from now on.
+func (p *Process) Mute() {
+	p.observeDown()
+	p.killed.Store(true)
+	if p.host != nil {
+		p.host.Mute()
+	}
+}
+
+// Writing reports whether the process has log entries that have not reached its disk.
+func (p *Process) Writing() bool { return p.writingBytes.Load() > 0 }
 
 // observeDown tells the monitor that the peers of the process may suspect it from now on.
 func (p *Process) observeDown() { p.Node.network.Monitor.observeDown(p.Address) }
@@ -147,6 +159,8 @@ func (p *Process) WaitResumed() { p.waitWhile(func(f Faults) bool { return f.Pau
 
 // onLogWrite implements hooks.Env.OnLogWrite.
 func (p *Process) onLogWrite(entryBytes int) {
+	p.writingBytes.Add(int64(entryBytes))
+	defer p.writingBytes.Add(-int64(entryBytes))
 	if half := p.Node.Faults().WriteDelay / 2; entryBytes > 0 && half > 0 {
 		time.Sleep(half + rand.N(half))
 	}
@@ -157,7 +171,10 @@ func (p *Process) onLogWrite(entryBytes int) {
 }
 
 // onApply implements hooks.Env.OnApply.
-func (p *Process) onApply() { p.waitWhile(func(f Faults) bool { return f.ApplyStalled }) }
+func (p *Process) onApply(group, replica, last uint64) {
+	p.synced.checkApplied(group, replica, last)
+	p.waitWhile(func(f Faults) bool { return f.ApplyStalled })
+}
 
 // onStep implements hooks.Env.OnStep.
 func (p *Process) onStep(step string) {
