@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/statemachine"
@@ -72,4 +73,15 @@ func TestSnapshot_FailuresBackOff(t *testing.T) {
 		require.Less(t, c.transfers.Load(), int64(elections/3))
 		require.Greater(t, c.transfers.Load(), int64(3))
 	})
+}
+
+func TestCatchUp_FollowerHasSomeEntries(t *testing.T) {
+	f := newFollower(2)
+	acknowledge := func(index uint64) { f.recordResponse(&raftpb.Message{LogIndex: index}, timing{}) }
+	acknowledge(10)
+	_, c := f.chooseAction(&raftpb.Message{LogIndex: 10, Entries: entryRange(11, 25, 1)}, 0, false)
+	acknowledge(10)
+	require.Empty(t, c.overtaken)
+	acknowledge(20)
+	require.Len(t, c.overtaken, 1)
 }

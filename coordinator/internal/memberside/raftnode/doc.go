@@ -20,6 +20,7 @@
 //   - A step worker is a Dragonboat goroutine that runs Raft and writes the log for some
 //     of the groups. An apply worker applies their committed entries. The work that it does
 //     for one group is that group's apply loop.
+//   - A replica's durable index is that of the last entry that it has synced; see logWriter.
 //   - A side message is a message between members that Dragonboat did not create; see frames.go.
 //   - A barrier is a ReadIndex request. It completes when the local replica has applied
 //     every entry that was committed before the request.

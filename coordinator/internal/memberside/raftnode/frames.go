@@ -85,6 +85,7 @@ type PingMessage struct {
 	HasSample bool          `cbor:"4,keyasint,omitempty"`
 	Latency   time.Duration `cbor:"5,keyasint,omitempty"`
 	Slow      bool          `cbor:"6,keyasint,omitempty"`
+	Idle      bool          `cbor:"7,keyasint,omitempty"` // the next ping may take long; see pinger
 }
 
 // SuspicionMessage states that the sender finds its leader down. It has the fields of a leadership.Suspicion.

@@ -101,6 +101,11 @@ func TestClampAcknowledgment(t *testing.T) {
 	require.Equal(t, []raftpb.Message{acknowledgment(5, 13)}, newDeferredAcknowledgments(r, 12, 14))
 	require.Empty(t, newDeferredAcknowledgments(r, 14, 15))
 
+	ofLearner := acknowledgment(5, 13)
+	ofLearner.From = 7<<32 | 2
+	c.rules.clampAcknowledgment(&ofLearner)
+	require.EqualValues(t, 10, ofLearner.LogIndex)
+
 	c.rules.rolledBack.Store(true)
 	c.rules.deliverAfterSync(newDeferredAcknowledgments(r, 10, 12))
 	require.Len(t, c.batches, 1)

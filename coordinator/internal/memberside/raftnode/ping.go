@@ -21,6 +21,9 @@ import (
 //     only two. Suppose that B campaigns and dials C, and that C then dials B to answer. With 280 ms
 //     between them, the answer arrives after two seconds, by which time both have campaigned again.
 //
+// Pings between all members would take half the CPU time of an idle cluster. So a node that leads no group, writes
+// no entries and hears from another is idle: it pings once per idlePingIntervals, and is never found silent.
+//
 // It is safe for concurrent use.
 type pinger struct {
 	groups   groupTable
@@ -32,6 +35,14 @@ type pinger struct {
 	mu    sync.Mutex
 	peers map[statemachine.NodeID]*pingedPeer
 }
+
+const (
+	// idlePingIntervals is the time between the pings of an idle node, in units of protocol.PingInterval.
+	idlePingIntervals = 14
+	// With more than maxIdlePeers, no node is idle. Their group can lose a follower together with its
+	// leader, and a failover would wait for that follower unless it were found silent.
+	maxIdlePeers = 2
+)
 
 // pingedPeer is what has arrived from one peer.
 type pingedPeer struct {
@@ -62,6 +73,7 @@ func (p *pinger) run(ctx context.Context, latency *latencyMonitor) {
 	nextPing := time.Now()
 	nextCleanup := nextPing
 	due := nextPing
+	var nextIdlePing time.Time // zero unless the last ping said that this node is idle
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -74,8 +86,14 @@ func (p *pinger) run(ctx context.Context, latency *latencyMonitor) {
 		late := now.Sub(due)
 		peers := p.groups.peers()
 		latency.step(now, late)
-		if overdue := now.Sub(nextPing); overdue >= 0 {
-			p.send(peers, latency)
+		nextCheck := p.findSilent(peers, now, late)
+		idle := len(peers) <= maxIdlePeers && !nextCheck.IsZero() && !latency.measuring && !p.groups.leadsAny()
+		if overdue := now.Sub(nextPing); overdue >= 0 && (!idle || now.After(nextIdlePing)) {
+			p.send(peers, latency, idle)
+			nextIdlePing = time.Time{}
+			if idle {
+				nextIdlePing = now.Add(idlePingIntervals * interval)
+			}
 			if now.After(nextCleanup) { // the senders of all peers have just been used
 				p.senders.stopUnused()
 				nextCleanup = now.Add(p.election)
@@ -84,17 +102,21 @@ func (p *pinger) run(ctx context.Context, latency *latencyMonitor) {
 			// measure only the end of each pause.
 			nextPing = now.Add(interval - overdue%interval)
 		}
-		due = p.findSilent(peers, now, late, nextPing)
+		due = nextPing
+		announcedIdle := idle && !nextIdlePing.IsZero()
+		if announcedIdle || !nextCheck.IsZero() && nextCheck.Before(due) {
+			due = nextCheck
+		}
 		timer.Reset(time.Until(due))
 	}
 }
 
 // send pings the peers, and passes the pings that they have sent since the last call to latency.
-func (p *pinger) send(peers map[statemachine.NodeID]bool, latency *latencyMonitor) {
+func (p *pinger) send(peers map[statemachine.NodeID]bool, latency *latencyMonitor, idle bool) {
 	out := outbox[PingMessage]{}
 	p.mu.Lock()
 	for node := range peers {
-		ping := PingMessage{To: node, Sent: time.Since(p.start)}
+		ping := PingMessage{To: node, Sent: time.Since(p.start), Idle: idle}
 		latency.addSample(&ping)
 		if peer := p.peerLocked(node); !peer.arrived.IsZero() {
 			ping.Echo = peer.ping.Sent + time.Since(peer.arrived)
@@ -108,13 +130,16 @@ func (p *pinger) send(peers map[statemachine.NodeID]bool, latency *latencyMonito
 }
 
 // findSilent wakes failoverLoop if a peer has become silent. It returns the time of the next check,
-// which is at most next. late is as in protocol.PeerSilence.Check.
-func (p *pinger) findSilent(peers map[statemachine.NodeID]bool, now time.Time, late time.Duration, next time.Time) time.Time {
+// or zero if no peer can become silent. late is as in protocol.PeerSilence.Check.
+func (p *pinger) findSilent(peers map[statemachine.NodeID]bool, now time.Time, late time.Duration) (next time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for node, peer := range p.peers {
 		if !peers[node] {
 			delete(p.peers, node)
+			continue
+		}
+		if peer.ping.Idle {
 			continue
 		}
 		if peer.stream != nil && peer.stream.Reads() != peer.reads { // a large frame is arriving
@@ -124,7 +149,7 @@ func (p *pinger) findSilent(peers map[statemachine.NodeID]bool, now time.Time, l
 		if becameSilent {
 			wait.Notify(p.silent)
 		}
-		if !deadline.IsZero() && deadline.Before(next) {
+		if !deadline.IsZero() && (next.IsZero() || deadline.Before(next)) {
 			next = deadline
 		}
 	}
@@ -158,7 +183,7 @@ func (p *pinger) recordFrame(stream *transport.Stream) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	peer := p.peerLocked(statemachine.NodeID(stream.Peer().Node))
-	if stream != peer.stream { // the peer may have restarted, which was no pause
+	if stream != peer.stream || peer.ping.Idle { // the peer has been idle or may have restarted, which was no pause
 		peer.silence.Restart(time.Now())
 		peer.stream = stream
 	}

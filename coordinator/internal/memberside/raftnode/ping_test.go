@@ -62,6 +62,19 @@ func TestSilentLeader_IsReplaced(t *testing.T) {
 	}
 }
 
+func TestSilentLeader_WasIdleFollower(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startAtDistance(t, 3, 0)
+		time.Sleep(10 * defaultElection)
+		c.transfer(1, c.peers[2])
+		time.Sleep(silenceLimit)
+		c.network.Isolate(c.address(2))
+		start := time.Now()
+		c.leader(1, c.peers[2])
+		require.Less(t, time.Since(start), silenceLimit)
+	})
+}
+
 func TestSilentLeader_MinorityKeepsLeader(t *testing.T) {
 	for _, nodes := range []int{3, 5} {
 		simulate(t, fmt.Sprint(nodes, " voters"), func(t *testing.T) {
@@ -167,16 +180,20 @@ func TestSilentLeader_BacksOffAfterFalseAlarm(t *testing.T) {
 	})
 }
 
-func TestPinger_OnePingForAllGroups(t *testing.T) {
+func TestPinger_OnlyLeaderPingsOften(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const nodes, intervals = 3, 20
+		const nodes, intervals = 3, 10 * idlePingIntervals
 		var pings atomic.Int64
 		startAtDistance(t, nodes, 0, withGroups(4), countPings(&pings))
+		time.Sleep(defaultElection)
 		synctest.Wait()
 		pings.Store(0)
 		time.Sleep(intervals * protocol.PingInterval(defaultElection))
 		synctest.Wait()
-		require.EqualValues(t, nodes*(nodes-1)*intervals, pings.Load())
+		const peers = nodes - 1
+		ofFollowers := int(pings.Load()) - peers*intervals
+		require.Positive(t, ofFollowers)
+		require.LessOrEqual(t, ofFollowers, peers*peers*intervals/idlePingIntervals)
 	})
 }
 

@@ -199,6 +199,15 @@ func (gs groupTable) replicas(yield func(*replica) bool) {
 	}
 }
 
+func (gs groupTable) leadsAny() bool {
+	for r := range gs.replicas {
+		if _, leads := r.leader.get(); leads {
+			return true
+		}
+	}
+	return false
+}
+
 // peers returns the other nodes that share a group with this one.
 func (gs groupTable) peers() map[statemachine.NodeID]bool {
 	nodes := map[statemachine.NodeID]bool{}

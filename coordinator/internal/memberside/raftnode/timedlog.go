@@ -173,7 +173,7 @@ type writeMonitor struct {
 	slowWrite time.Duration
 	bytes     atomic.Uint64 // of all entries that have been written
 	begun     atomic.Bool   // a write of entries has begun
-	sinceFast atomic.Uint64 // writes of entries since the last that took less than fastWrite
+	fastFor   atomic.Int64  // the number of further writes of entries for which the disk counts as fast
 	delayed   chan struct{} // a slow write has ended
 	writers   sync.Map      // worker ID to *wait.Watchdog
 }
@@ -202,9 +202,9 @@ func (m *writeMonitor) begin(worker uint64) *wait.Watchdog {
 
 func (m *writeMonitor) end(w *wait.Watchdog) {
 	if start, _ := w.Since(); time.Since(start) < fastWrite {
-		m.sinceFast.Store(0)
+		m.fastFor.Store(recentWrites)
 	} else {
-		m.sinceFast.Add(1)
+		m.fastFor.Add(-1)
 	}
 	w.End()
 }
@@ -218,7 +218,7 @@ const (
 
 // isFast reports whether a sync is too short to be worth a background write, which costs each
 // replica another step. With syncs of 0.15 ms, that lowered the throughput by up to 7%.
-func (m *writeMonitor) isFast() bool { return m.sinceFast.Load() < recentWrites }
+func (m *writeMonitor) isFast() bool { return m.fastFor.Load() > 0 }
 
 // reportIfSlow is called at the end of every write, with or without entries. Its warning covers the case
 // that all disks are slow, in which latencyMonitor finds no outlier.

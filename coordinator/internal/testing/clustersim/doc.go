@@ -89,7 +89,7 @@
 // conflict, the cluster must recover, by itself or on a command. See loss_test.go.
 //
 // Throughout, testcluster.Monitor checks the messages between replicas against the safety properties
-// of Raft. At the end, the history must pass history.Check. Labels such as G12 refer to the
+// of Raft, and that no vote, acknowledgment, commit or apply precedes its sync. At the end, the history must pass history.Check. Labels such as G12 refer to the
 // guarantees in docs/guarantees.md.
 //
 // Start reading at simulate and run.round in run_test.go.

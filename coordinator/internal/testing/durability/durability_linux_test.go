@@ -100,8 +100,9 @@ func runChild(config string) error {
 	if err != nil {
 		return err
 	}
-	for range tracedStarts {
-		err := withNodes(slices.Repeat([]string{cfg.Root}, cfg.Nodes), func(nodes []*testcluster.Process) error {
+	// On the slower disk, the nodes write their logs in the background.
+	for _, writeDelay := range [tracedStarts]time.Duration{0, 2 * time.Millisecond} {
+		err := withNodes(slices.Repeat([]string{cfg.Root}, cfg.Nodes), writeDelay, func(nodes []*testcluster.Process) error {
 			return tracedWorkload(tracer, nodes)
 		})
 		if err != nil {
@@ -139,7 +140,7 @@ func tracedWorkload(tracer *syscallfault.Tracer, nodes []*testcluster.Process) e
 
 // withNodes opens an in-process cluster with one node under each root, calls fn
 // and closes the cluster.
-func withNodes(roots []string, fn func([]*testcluster.Process) error) (err error) {
+func withNodes(roots []string, writeDelay time.Duration, fn func([]*testcluster.Process) error) (err error) {
 	network := testcluster.NewNetwork(1, func(violation string) { panic(violation) })
 	var addresses []string
 	for i := range roots {
@@ -168,6 +169,7 @@ func withNodes(roots []string, fn func([]*testcluster.Process) error) (err error
 			cfg.ElectionTimeout, cfg.TLS = 500*time.Millisecond, transport.Insecure
 		}
 		node := testcluster.NewNode(network, testcluster.Disk{Dir: cfg.Dir}).NewProcess(addresses[i])
+		node.Node.SetFaults(func(f *testcluster.Faults) { f.WriteDelay = writeDelay })
 		node.Env.SnapshotEntries = 8 // exercise log compaction too
 		// With a token clock, tokens would rise even if the log had lost its grants.
 		node.Env.TokenClock = func() time.Time { return time.Time{} }
@@ -283,7 +285,7 @@ func (r *replay) requireRecovery(rng *rand.Rand, desc string, byNode ...syscallf
 		require.NoError(t, r.image.Materialize(roots[i], survival, rng))
 	}
 	synctest.Test(t, func(t *testing.T) {
-		require.NoError(t, withNodes(roots, r.checkRecovered), desc)
+		require.NoError(t, withNodes(roots, 0, r.checkRecovered), desc)
 	})
 	// The cluster would also work if a member had taken its data for corrupt and been replaced.
 	replacements, err := filepath.Glob(filepath.Join(dir, "*", "parent", "*", "palisade-2-*"))

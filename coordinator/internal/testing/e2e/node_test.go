@@ -140,6 +140,13 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 	if cfg.DiskFree > 0 {
 		env.Gauge = func(string) (uint64, error) { return cfg.DiskFree, nil }
 	}
+	if cfg.ID%3 != 0 { // most nodes get a network disk, and so write their logs in the background
+		env.OnLogWrite = func(entryBytes int) {
+			if entryBytes > 0 {
+				time.Sleep(time.Millisecond)
+			}
+		}
+	}
 	var observers []coordinator.Observer
 	if cfg.ID%2 == 1 { // cover nodes with and without observers
 		observers = append(observers, nopObserver{})
