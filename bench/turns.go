@@ -101,6 +101,7 @@ func (r *run) planMeasurements(w suite.Workload, systems []driver.Driver) []*mea
 		}
 		switch {
 		case variant && !previous && !slices.Contains([]string{"own", "one", "many", "hold"}, w.Family()):
+			// Other numbers of groups are compared only for their throughput.
 		case previous && !slices.Contains(previousFamilies, w.Family()):
 		case w.Systems != nil && !slices.Contains(w.Systems, kind):
 		case w.TLS && !slices.Contains([]string{"palisade", "clients", "etcd"}, kind):

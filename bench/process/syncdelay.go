@@ -32,7 +32,7 @@ func DelaySyncs(delay time.Duration) error {
 	args := []string{
 		strace, "--follow-forks", "--output", os.DevNull,
 		"--daemonize",   // the program keeps this process ID, and so receives its signals
-		"--seccomp-bpf", // other system calls run at full speed
+		"--seccomp-bpf", // most other system calls are not stopped
 		"--trace=fsync,fdatasync",
 		fmt.Sprint("--inject=fsync,fdatasync:delay_enter=", delay.Microseconds()),
 		program,

@@ -360,7 +360,7 @@ func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 // spareExitProblem is HandoverProblem for a spare. The reports must be from after the members have learned that
 // it is stopping. Suppose that a spare exited at once:
 //
-//  1. All processes are told to stop. The leader of StorageGroup hears that from member A before spare D.
+//  1. All processes are told to stop. The leader of StorageGroup learns that member A is stopping before it learns that spare D is.
 //  2. It commits a catalog that marks A as stopping, and exchanges it for D. Meanwhile D exits.
 //  3. D is now a member that is down and has no mark, so the others wait for it until they are killed.
 //

@@ -7,7 +7,7 @@ import "time"
 //
 // A frozen process, a lost host and a link that drops packets close no connection. They look like a
 // process that has nothing to say, or whose disk is slow. Pings tell these apart, because they need
-// no disk. A leader pings the other members at a fixed rate; see [PeerSilence]. A member can have
+// no disk. Members that share a group ping each other at a fixed rate, unless they are idle; see [PeerSilence]. A member can have
 // thousands of clients, so those ping it only while they wait for it; see [SilenceDetector]. Both follow
 // these rules:
 //

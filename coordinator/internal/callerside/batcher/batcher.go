@@ -50,7 +50,7 @@ type Inflight struct {
 	FirstSend clock.Instant
 	Attempt   int           // latest attempt, starting at 1
 	RetryAt   clock.Instant // when the latest attempt times out
-	Delay     time.Duration // for which the member may hold back the first attempt
+	Delay     time.Duration // for which the member may hold back each attempt of a renewal
 
 	nonce     statemachine.Nonce
 	afterIdle bool // no other batch was in flight, and none had been sent for idleTime

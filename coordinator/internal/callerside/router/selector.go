@@ -202,7 +202,7 @@ func (s *selector) propose(now time.Time, send session.Send) bool {
 		s.batches++
 	}
 	s.promptUntil = time.Time{}
-	if send.Delay > 0 && send.Attempt == 1 && s.state == stateSteady {
+	if send.Delay > 0 && send.Attempt == 1 && s.state == stateSteady { // a renewal that needs a copy is not prompt
 		s.promptUntil = now.Add(send.Delay + s.view.roundTrip + s.elections(prompt))
 	}
 	if !send.Retry {

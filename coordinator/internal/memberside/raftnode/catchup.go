@@ -44,8 +44,8 @@ func (s *catchUpSender) start(r *replica, f *follower, c *catchUp) {
 // per election timeout. It arrives after the message, so its response shows whether the follower
 // has the entries.
 //
-// The first follow-up is sent at once if the follower turns out to have some of the entries. It may have been
-// syncing them, and it ignores a message that begins with an entry that it knows to be committed.
+// A partial acknowledgment causes the first follow-up at once. Suppose that C is syncing entry 11, which it knows to be
+// committed, when A resends 11 to 20. C ignores that message and acknowledges 11. A would wait for an election timeout.
 func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower, c *catchUp) {
 	address, err := s.cfg.Resolve(f.id.Node())
 	if err != nil {
@@ -70,7 +70,7 @@ func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower, c *cat
 			return
 		case <-ctx.Done():
 			return
-		case <-c.overtaken:
+		case <-c.partial:
 		case <-time.After(s.cfg.ElectionTimeout):
 		}
 		if !s.mayFollowUp(r, f, address) {

@@ -81,7 +81,7 @@ func TestCatchUp_FollowerHasSomeEntries(t *testing.T) {
 	acknowledge(10)
 	_, c := f.chooseAction(&raftpb.Message{LogIndex: 10, Entries: entryRange(11, 25, 1)}, 0, false)
 	acknowledge(10)
-	require.Empty(t, c.overtaken)
+	require.Empty(t, c.partial)
 	acknowledge(20)
-	require.Len(t, c.overtaken, 1)
+	require.Len(t, c.partial, 1)
 }

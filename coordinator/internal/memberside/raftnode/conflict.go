@@ -43,8 +43,8 @@ func idOf(e *raftpb.Entry) entryID {
 	return entryID{index: e.Index, term: e.Term, key: e.Key, keyKnown: true}
 }
 
-// recentSaved is the number of saved entries in recentEntries.
-const recentSaved = 32
+// recentCovered is the number of entries in recentEntries that replica.raftLog covers too.
+const recentCovered = 32
 
 // recentEntries holds the IDs of the last entries of a log: those that replica.raftLog does not cover yet, and a few
 // more, so that most messages need no read from the log store. It is safe for concurrent use.
@@ -53,8 +53,8 @@ type recentEntries struct {
 	ids []entryID // consecutive
 }
 
-// observe records an update that is about to be written. unsaved is the number of entries that replica.raftLog lacks.
-func (re *recentEntries) observe(u *raftpb.Update, unsaved int) {
+// observe records an update that is about to be written. uncovered is the number of entries that replica.raftLog lacks.
+func (re *recentEntries) observe(u *raftpb.Update, uncovered int) {
 	re.mu.Lock()
 	defer re.mu.Unlock()
 	if !raftpb.IsEmptySnapshot(u.Snapshot) { // it replaces all entries
@@ -67,7 +67,7 @@ func (re *recentEntries) observe(u *raftpb.Update, unsaved int) {
 		}
 		re.ids = append(re.ids, id)
 	}
-	re.ids = re.ids[max(0, len(re.ids)-unsaved-recentSaved):]
+	re.ids = re.ids[max(0, len(re.ids)-uncovered-recentCovered):]
 }
 
 func (re *recentEntries) get(index uint64) (entryID, bool) {

@@ -78,7 +78,7 @@ func TestConflict_Detection(t *testing.T) {
 
 	t.Run("the entry is not synced yet", func(t *testing.T) {
 		c, r := newConflictInbound()
-		u := raftpb.Update{EntriesToSave: entryRange(9, 3*recentSaved, 4)}
+		u := raftpb.Update{EntriesToSave: entryRange(9, 3*recentCovered, 4)}
 		r.tail.take(&u)
 		r.recent.observe(&u, len(u.EntriesToSave))
 		require.NoError(t, c.receiveMessages(node2, frameOf(t, replicateAfter(10, 4, raftpb.Entry{Index: 11, Term: 4, Key: 1}))))

@@ -16,7 +16,7 @@ import (
 // the Node fails: it records the first cause, sends and receives nothing more, and must be closed.
 // Each worker is kept from ending the process in its own way:
 //
-//   - A step worker runs Raft and writes the log. It gets the error and panics, but Dragonboat
+//   - A step worker gets the error from logWriter, for a background write in its next step. It panics, but Dragonboat
 //     recovers and ends the worker; see newEngineFS. The worker thus never sends the
 //     acknowledgments that follow a write.
 //   - An apply worker or snapshot worker never sees the error. The state machine and the log

@@ -186,7 +186,7 @@ type follower struct {
 type catchUp struct {
 	message    raftpb.Message // has entries, and is not modified
 	answered   chan struct{}  // closed when the follower has acknowledged it, or has rejected a follow-up
-	overtaken  chan struct{}  // receives a value when the follower has acknowledged only some of the entries
+	partial    chan struct{}  // receives a value when the follower has acknowledged only some of the entries
 	connected  atomic.Bool    // the stream was open; the log is not retained for a follower that is down
 	followedUp atomic.Bool    // a follow-up has been sent
 }
@@ -289,7 +289,7 @@ func (f *follower) chooseAction(m *raftpb.Message, overdue int, fits bool) (repl
 		return actionSend, nil
 	}
 
-	f.catchUp = &catchUp{message: *m, answered: make(chan struct{}), overtaken: make(chan struct{}, 1)}
+	f.catchUp = &catchUp{message: *m, answered: make(chan struct{}), partial: make(chan struct{}, 1)}
 	f.catchUp.message.Entries = slices.Clone(m.Entries)
 	return actionCatchUp, f.catchUp
 }
@@ -357,7 +357,7 @@ func (f *follower) recordResponse(m *raftpb.Message, t timing) {
 		f.catchUp = nil
 		f.retainUntil = time.Now().Add(t.catchUpIdle())
 	} else if f.match > f.catchUp.message.LogIndex && !f.catchUp.followedUp.Load() {
-		wait.Notify(f.catchUp.overtaken)
+		wait.Notify(f.catchUp.partial)
 	}
 }
 

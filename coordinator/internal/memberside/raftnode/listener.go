@@ -15,11 +15,12 @@ import (
 type listener struct {
 	systemEvents
 	groups  groupTable
+	elected chan<- struct{} // see pinger.elected
 	pending *wait.Queue[raftio.LeaderInfo]
 }
 
-func newListener(groups groupTable) *listener {
-	return &listener{groups: groups, pending: wait.NewQueue[raftio.LeaderInfo]()}
+func newListener(groups groupTable, elected chan<- struct{}) *listener {
+	return &listener{groups: groups, elected: elected, pending: wait.NewQueue[raftio.LeaderInfo]()}
 }
 
 // LeaderUpdated implements raftio.IRaftEventListener. The queue is unbounded, but
@@ -30,6 +31,7 @@ func (l *listener) LeaderUpdated(info raftio.LeaderInfo) {
 		return
 	}
 	r.setLeader(catalog.ReplicaID(info.LeaderID), info.Term)
+	wait.Notify(l.elected)
 	l.enqueue(info)
 }
 

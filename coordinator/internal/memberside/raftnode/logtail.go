@@ -36,8 +36,8 @@ func (t *logTail) init(state raftpb.State, last uint64) {
 //     again in that term.
 //   - B has synced entry 11 of term 4, and the leader of term 5 overwrites it. Index 11 would count as durable,
 //     so B would acknowledge an entry that it can lose. A snapshot replaces entries in the same way.
-//   - Dragonboat panics if a new leader finds two membership changes above its commit index, and clampCommit
-//     lowers that index to the durable one.
+//
+// Membership changes wait too. They are rare, and the rules for them then need not consider background writes.
 func (t *logTail) take(u *raftpb.Update) (unwritten raftpb.Update, ordinary bool) {
 	entries, appends := t.newEntries(u.EntriesToSave)
 	unwritten = raftpb.Update{ShardID: u.ShardID, ReplicaID: u.ReplicaID, State: u.State, Snapshot: u.Snapshot, EntriesToSave: entries}
@@ -75,8 +75,8 @@ func (t *logTail) newEntries(offered []raftpb.Entry) (entries []raftpb.Entry, ap
 // step. It applies committed entries before SaveRaftState only if it offers none of them for saving, so every
 // unsynced one can still be removed here.
 func (t *logTail) hideUnsynced(u *raftpb.Update) {
-	// Read the index once. If the replica acknowledged more than Dragonboat takes for saved, the
-	// next heartbeat would look like a rollback.
+	// Read the index once. Suppose that B reported entry 10 as saved, a sync ended, and B acknowledged 11.
+	// The next heartbeat could commit 11, which detectRollback would find beyond B's log.
 	durable := t.durable.Load()
 	if synced := upTo(u.EntriesToSave, durable); len(synced) < len(u.EntriesToSave) {
 		u.EntriesToSave = synced
@@ -111,7 +111,8 @@ func (t *logTail) holdAcknowledgments(u *raftpb.Update, durable uint64) {
 		}
 		return early
 	})
-	if t.held.LogIndex == 0 || len(u.EntriesToSave) == 0 {
+	newlySynced := len(upTo(u.EntriesToSave, durable)) > 0
+	if t.held.LogIndex == 0 || !newlySynced {
 		return
 	}
 	synced := t.held

@@ -20,11 +20,12 @@ const (
 // a step worker handles no message while it waits for a sync. Under load, a commit would take four syncs:
 //
 //  1. A proposal waits until the leader has synced earlier entries.
-//  2. The entry waits until a follower has done the same, and is then synced.
-//  3. The acknowledgment waits until the leader has synced later entries.
+//  2. The entry waits until a follower has done the same.
+//  3. The follower syncs the entry.
+//  4. The acknowledgment waits until the leader has synced later entries.
 //
-// logTail and messageRules.clampAcknowledgment keep an entry from having any effect before it is synced.
-// docs/dragonboat.md has the whole argument.
+// logTail and messageRules.clampAcknowledgment keep an entry from being acknowledged or applied before it is synced.
+// docs/dragonboat.md lists all the rules.
 type logWriter struct {
 	timedLog
 	rules *messageRules
@@ -49,7 +50,7 @@ func (w *logWriter) SaveRaftState(updates []raftpb.Update, worker uint64) error 
 	defer saves.Add(1)
 
 	var unwritten []raftpb.Update
-	mustWait := w.writes.isFast()
+	mustWait := w.writes.isFast() // waiting then costs less than another step
 	for i := range updates {
 		r := w.groups.get(updates[i].ShardID) // it is not deleted while a step worker has it
 		u, ordinary := r.tail.take(&updates[i])
@@ -97,7 +98,8 @@ func (w *logWriter) enqueue(updates []raftpb.Update, mustWait bool) (blocking *l
 	w.next.bytes += bytes
 	switch {
 	case w.running == nil:
-		go w.run(w.advanceLocked())
+		first := w.advanceLocked()
+		go w.run(first)
 	case mustWait:
 		blocking = w.next
 	case w.next.bytes > maxQueuedBytes, time.Since(w.started) > w.writes.slowWrite:

@@ -190,12 +190,12 @@ func TestWriteMonitor_WarnsIfAllDisksAreSlow(t *testing.T) {
 		for _, p := range c.running() {
 			require.NotContains(t, p.log.String(), "slow disk")
 			c.hung[p.id].Store(true)
-			time.AfterFunc(election, func() { c.hung[p.id].Store(false) })
+			time.AfterFunc(election*2/5, func() { c.hung[p.id].Store(false) })
 		}
 		c.proposeAsync()
 		time.Sleep(election)
 		for _, p := range c.running() {
-			require.Regexp(t, "WARN.*slow disk.*raise ElectionTimeout.*needed_election_timeout=2", p.log.String())
+			require.Regexp(t, "WARN.*slow disk.*ElectionTimeout.*needed_election_timeout=1s min_ttl=4s", p.log.String())
 		}
 	})
 }

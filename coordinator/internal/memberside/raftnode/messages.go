@@ -25,8 +25,8 @@ import (
 //     inbound.dispatch those for side messages; see frames.go.
 //   - The functions named new...Message build the messages that Dragonboat did not send.
 //
-// Seven rules are marked SAFETY: clampCommit, clampAcknowledgment, detectRollback, learnCommit,
-// detectSecondLeader and detectConflict in conflict.go, and holdAcknowledgments in logtail.go. A mistake in one of them can lose a committed
+// Four rules here are marked SAFETY: clampCommit, clampAcknowledgment, detectRollback and learnCommit.
+// conflict.go and logtail.go have more. A mistake in one of them can lose a committed
 // entry or make replicas diverge.
 // The other rules keep a group available, or keep Dragonboat from panicking.
 //
@@ -630,7 +630,7 @@ func newStepMessage(r *replica) raftpb.Message {
 	return raftpb.Message{Type: raftpb.NoOP, ShardID: uint64(r.group), To: uint64(r.id)}
 }
 
-// newDeferredAcknowledgments returns what clampAcknowledgment has withheld from r and may pass now that
+// newDeferredAcknowledgments returns what clampAcknowledgment has kept from r and may pass now that
 // its durable index has risen from previous. Repeating older ones would make dead followers seem active, and
 // r would keep leading without a quorum.
 func newDeferredAcknowledgments(r *replica, previous, durable uint64) (messages []raftpb.Message) {

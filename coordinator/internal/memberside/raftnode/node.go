@@ -86,9 +86,9 @@ func (n *Node) open() error {
 		return err
 	}
 
-	events := newListener(n.groups)
 	rules := newMessageRules(cfg, n.groups)
 	raft := newRaftTransport(cfg, rules)
+	events := newListener(n.groups, rules.pinger.elected)
 	hostConfig := cfg.hostConfig(events, raft)
 	logs := newLogFactory(cfg, hostConfig.Expert.LogDBFactory, rules)
 	hostConfig.Expert.LogDBFactory = logs

@@ -11,7 +11,7 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// pinger sends a ping to each peer at a fixed rate, however many groups they share. Unlike a
+// pinger sends a ping to each peer at regular intervals, however many groups they share. Unlike a
 // heartbeat, a ping waits neither for the disk nor for Dragonboat. Pings have three purposes:
 //
 //   - A peer from which nothing arrives is silent; see protocol.PeerSilence. If it leads, failoverLoop
@@ -22,7 +22,8 @@ import (
 //     between them, the answer arrives after two seconds, by which time both have campaigned again.
 //
 // Pings between all members would take half the CPU time of an idle cluster. So a node that leads no group, writes
-// no entries and hears from another is idle: it pings once per idlePingIntervals, and is never found silent.
+// no entries and hears from a peer that is not idle becomes idle. It pings rarely, and is never found silent.
+// The checks of that peer wake it often enough to notice a write.
 //
 // It is safe for concurrent use.
 type pinger struct {
@@ -30,6 +31,7 @@ type pinger struct {
 	senders  *senders
 	election time.Duration
 	silent   chan<- struct{} // wakes failoverLoop
+	elected  chan struct{}   // wakes run, because a new leader must not remain idle
 	start    time.Time       // origin of the timestamps in pings
 
 	mu    sync.Mutex
@@ -37,10 +39,10 @@ type pinger struct {
 }
 
 const (
-	// idlePingIntervals is the time between the pings of an idle node, in units of protocol.PingInterval.
+	// idlePingIntervals makes an idle node ping about once per election timeout; see protocol.PingInterval.
 	idlePingIntervals = 14
-	// With more than maxIdlePeers, no node is idle. Their group can lose a follower together with its
-	// leader, and a failover would wait for that follower unless it were found silent.
+	// A node with more than maxIdlePeers is never idle. In a group of five, leader A and follower B can
+	// freeze together. If B were not found silent, the others would wait for its suspicion.
 	maxIdlePeers = 2
 )
 
@@ -62,6 +64,7 @@ func newPinger(cfg Config, groups groupTable, senders *senders, silent chan<- st
 		senders:  senders,
 		election: cfg.ElectionTimeout,
 		silent:   silent,
+		elected:  make(chan struct{}, 1),
 		start:    time.Now(),
 		peers:    map[statemachine.NodeID]*pingedPeer{},
 	}
@@ -73,7 +76,7 @@ func (p *pinger) run(ctx context.Context, latency *latencyMonitor) {
 	nextPing := time.Now()
 	nextCleanup := nextPing
 	due := nextPing
-	var nextIdlePing time.Time // zero unless the last ping said that this node is idle
+	wasIdle := false // at the last ping
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -81,19 +84,21 @@ func (p *pinger) run(ctx context.Context, latency *latencyMonitor) {
 		case <-ctx.Done():
 			return
 		case <-timer.C:
+		case <-p.elected:
 		}
 		now := time.Now()
 		late := now.Sub(due)
 		peers := p.groups.peers()
 		latency.step(now, late)
 		nextCheck := p.findSilent(peers, now, late)
-		idle := len(peers) <= maxIdlePeers && !nextCheck.IsZero() && !latency.measuring && !p.groups.leadsAny()
-		if overdue := now.Sub(nextPing); overdue >= 0 && (!idle || now.After(nextIdlePing)) {
+		hearsActivePeer := !nextCheck.IsZero()
+		idle := len(peers) <= maxIdlePeers && hearsActivePeer && !latency.measuring && !p.groups.leadsAny()
+		if wasIdle && !idle {
+			nextPing = now
+		}
+		if overdue := now.Sub(nextPing); overdue >= 0 {
 			p.send(peers, latency, idle)
-			nextIdlePing = time.Time{}
-			if idle {
-				nextIdlePing = now.Add(idlePingIntervals * interval)
-			}
+			wasIdle = idle
 			if now.After(nextCleanup) { // the senders of all peers have just been used
 				p.senders.stopUnused()
 				nextCleanup = now.Add(p.election)
@@ -101,10 +106,12 @@ func (p *pinger) run(ctx context.Context, latency *latencyMonitor) {
 			// Keep the phase. A timer that started whenever a CPU quota resumed the process would
 			// measure only the end of each pause.
 			nextPing = now.Add(interval - overdue%interval)
+			if idle {
+				nextPing = now.Add(idlePingIntervals * interval)
+			}
 		}
 		due = nextPing
-		announcedIdle := idle && !nextIdlePing.IsZero()
-		if announcedIdle || !nextCheck.IsZero() && nextCheck.Before(due) {
+		if hearsActivePeer && nextCheck.Before(due) {
 			due = nextCheck
 		}
 		timer.Reset(time.Until(due))

@@ -67,7 +67,6 @@ func TestSilentLeader_WasIdleFollower(t *testing.T) {
 		c := startAtDistance(t, 3, 0)
 		time.Sleep(10 * defaultElection)
 		c.transfer(1, c.peers[2])
-		time.Sleep(silenceLimit)
 		c.network.Isolate(c.address(2))
 		start := time.Now()
 		c.leader(1, c.peers[2])

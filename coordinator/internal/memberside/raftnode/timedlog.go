@@ -14,6 +14,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftlog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
@@ -65,7 +66,7 @@ type timedLog struct {
 
 // SaveRaftState implements raftio.ILogDB. It waits for the sync.
 func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
-	defer t.writes.reportIfSlow(time.Now())
+	defer t.writes.reportIfSlow(time.Now(), t.groups)
 	bytes := entryBytes(updates)
 	if bytes > 0 {
 		w := t.writes.begin(worker)
@@ -78,9 +79,11 @@ func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 		return err
 	}
 	t.writes.bytes.Add(uint64(bytes))
-	for i := 0; t.onSynced != nil && i < len(updates); i++ {
-		u := &updates[i]
-		last, _ := lastOf(u)
+	if t.onSynced == nil {
+		return nil
+	}
+	for _, u := range updates {
+		last, _ := lastOf(&u)
 		t.onSynced(u.ShardID, u.ReplicaID, u.Term, last.index)
 	}
 	return nil
@@ -167,7 +170,6 @@ const syncsPerElection = 4
 // writeMonitor passes the timing of log writes to latencyMonitor and groupWatcher. It is safe for
 // concurrent use.
 type writeMonitor struct {
-	election  time.Duration
 	log       *slog.Logger
 	warnings  rate.Sometimes
 	slowWrite time.Duration
@@ -180,7 +182,6 @@ type writeMonitor struct {
 
 func newWriteMonitor(cfg Config) *writeMonitor {
 	return &writeMonitor{
-		election:  cfg.ElectionTimeout,
 		log:       cfg.Logger,
 		warnings:  rate.Sometimes{Interval: time.Minute},
 		slowWrite: slowWriteTicks * cfg.timing().tick(),
@@ -209,7 +210,7 @@ func (m *writeMonitor) end(w *wait.Watchdog) {
 	w.End()
 }
 
-// A disk is fast if one of its last recentWrites took less than fastWrite. An average would not do, because
+// A disk is fast if one of its last recentWrites writes took less than fastWrite. An average would not do, because
 // it also rises when the process is short of CPU time.
 const (
 	fastWrite    = 750 * time.Microsecond
@@ -222,16 +223,17 @@ func (m *writeMonitor) isFast() bool { return m.fastFor.Load() > 0 }
 
 // reportIfSlow is called at the end of every write, with or without entries. Its warning covers the case
 // that all disks are slow, in which latencyMonitor finds no outlier.
-func (m *writeMonitor) reportIfSlow(start time.Time) {
+func (m *writeMonitor) reportIfSlow(start time.Time, groups groupTable) {
 	elapsed := time.Since(start)
-	if elapsed > m.slowWrite {
-		wait.Notify(m.delayed)
+	if elapsed <= m.slowWrite {
+		return
 	}
-	if elapsed > m.election/2 {
+	wait.Notify(m.delayed)
+	if len(groups.peers()) > 0 { // a sole member cannot lose an election
+		needed := (syncsPerElection * elapsed).Truncate(time.Second) + time.Second
 		m.warnings.Do(func() {
-			m.log.Warn("slow disk: elections can fail; if this repeats, use a faster disk or raise ElectionTimeout on all members",
-				"log_write", elapsed.Round(time.Millisecond), "election_timeout", m.election,
-				"needed_election_timeout", (syncsPerElection * elapsed).Round(time.Millisecond))
+			m.log.Warn("slow disk: elections can fail; if this repeats, use a faster disk, or raise TTL and then ElectionTimeout",
+				"log_write", elapsed.Round(time.Millisecond), "needed_election_timeout", needed, "min_ttl", protocol.MinTTL(needed))
 		})
 	}
 }

@@ -99,9 +99,9 @@ func (w *groupWatcher) sendLearnerHeartbeats() {
 // sendExtraHeartbeats sends a heartbeat or a heartbeat response for every replica. It is
 // called after a slow log write.
 //
-// Dragonboat sends those messages from the step worker, which waits for slow writes; see logWriter.enqueue.
-// If one of its groups votes, a heartbeat of the others waits for the write in progress, and is sent after the next
-// one. If most members are slow, followers would therefore campaign against a live leader.
+// Dragonboat sends those messages from the step worker. Suppose that one of its groups votes. The worker
+// waits for the write in progress and then for that of the vote, and its other groups send nothing
+// meanwhile. If most members are slow, their followers would campaign against a live leader.
 // Their votes would be delayed in the same way, so the elections would fail too.
 //
 // Extra heartbeats confirm neither an entry nor a read. A node with a stalled disk completes

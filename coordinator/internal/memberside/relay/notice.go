@@ -11,7 +11,7 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// noticesPerSecond limits the notices that can wait.
+// noticesPerSecond is the highest rate of the notices that are not urgent.
 const noticesPerSecond = 250
 
 // A notice holds the changes that a peer has not been told yet. Suppose that each went out at once:

@@ -109,7 +109,7 @@ func (p *proposer) submitBatch(data []byte, batch statemachine.Batch) bool {
 				c.buffered.Add(-wire.ItemBytes - len(data) - goroutineBytes)
 				p.idle.Store(renewal && err == nil)
 				if err != nil {
-					c.sendNotice() // it may say why
+					c.sendNotice() // a pending change tells the peer to resend, or to use another member
 				}
 			})
 		}

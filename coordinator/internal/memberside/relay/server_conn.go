@@ -72,7 +72,7 @@ type serverConn struct {
 	written       wait.Signal                     // broadcast after each write
 	readTurn      chan struct{}                   // a lock; see inTurn
 
-	proposersMu sync.Mutex // before scheduler.mu, which is before mu
+	proposersMu sync.Mutex // also guards notice; before scheduler.mu, which is before mu
 	proposers   map[statemachine.GroupID]*proposer
 	notice      notice
 
