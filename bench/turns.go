@@ -106,7 +106,7 @@ func (r *run) planMeasurements(w suite.Workload, systems []driver.Driver) []*mea
 		case w.Systems != nil && !slices.Contains(w.Systems, kind):
 		case w.TLS && !slices.Contains([]string{"palisade", "clients", "etcd"}, kind):
 			r.skip(Skip{System: name, Workload: w.Name, Reason: "the driver has no TLS"})
-		case w.Groups != 0 && !sharded:
+		case w.Groups != 0 && !sharded && !previous:
 			r.skip(Skip{System: name, Workload: w.Name, Reason: "not sharded"})
 		default:
 			list = append(list, &measurement{system: system, workload: w})
