@@ -49,7 +49,7 @@ func (w *logWriter) SaveRaftState(updates []raftpb.Update, worker uint64) error 
 	saves.Add(1)
 	defer saves.Add(1)
 
-	var unwritten []raftpb.Update
+	unwritten := make([]raftpb.Update, 0, len(updates))
 	mustWait := w.writes.isFast() // waiting then costs less than another step
 	for i := range updates {
 		r := w.groups.get(updates[i].ShardID) // it is not deleted while a step worker has it
