@@ -45,11 +45,11 @@ type logWrite struct {
 
 // SaveRaftState implements raftio.ILogDB. It modifies updates. Dragonboat also calls it on every tick.
 func (w *logWriter) SaveRaftState(updates []raftpb.Update, worker uint64) error {
-	saves := &w.steps.workers[worker-1].saves
-	saves.Add(1)
-	defer saves.Add(1)
+	step := &w.steps.workers[worker-1]
+	step.saves.Add(1)
+	defer step.saves.Add(1)
 
-	unwritten := make([]raftpb.Update, 0, len(updates))
+	unwritten := step.buffer[:0]
 	mustWait := w.writes.isFast() // waiting then costs less than another step
 	for i := range updates {
 		r := w.groups.get(updates[i].ShardID) // it is not deleted while a step worker has it
@@ -65,6 +65,8 @@ func (w *logWriter) SaveRaftState(updates []raftpb.Update, worker uint64) error 
 	} else if blocking != nil {
 		<-blocking.done
 	}
+	clear(unwritten) // let the entries be collected
+	step.buffer = unwritten
 	if err := w.failure.err(); err != nil {
 		return err
 	}

@@ -3,6 +3,8 @@ package raftnode
 import (
 	"fmt"
 	"sync/atomic"
+
+	"github.com/lni/dragonboat/v4/raftpb"
 )
 
 // maxSilentChecks is the number of consecutive checks after which a silent step worker is taken to
@@ -21,7 +23,8 @@ type stepWorkerMonitor struct {
 }
 
 type stepWorker struct {
-	saves atomic.Uint64 // incremented before and after each SaveRaftState, so odd during one
+	saves  atomic.Uint64   // incremented before and after each SaveRaftState, so odd during one
+	buffer []raftpb.Update // reused by each SaveRaftState
 
 	// Used only by check.
 	lastSaves    uint64
