@@ -144,7 +144,7 @@ func parse(args []string) (settings, error) {
 	err = s.selectSystems(systems)
 	if err == nil && previous != "" {
 		previous, err = filepath.Abs(previous)
-		s.systems = append(s.systems, driver.PalisadePrevious{Program: previous})
+		s.systems = append(s.systems, driver.PalisadePrevious{Program: previous, Clients: systems == "clients"})
 	}
 	return s, err
 }

@@ -93,20 +93,20 @@ func (r *run) planMeasurements(w suite.Workload, systems []driver.Driver) []*mea
 	for _, system := range systems {
 		name := system.Name()
 		_, sharded := system.(driver.Sharded)
-		_, variant := system.(driver.Variant)
+		_, otherGroups := system.(driver.PalisadeGroups)
 		_, previous := system.(driver.PalisadePrevious)
 		kind := name
 		if previous {
 			kind = palisade
 		}
 		switch {
-		case variant && !previous && !slices.Contains([]string{"own", "one", "many", "hold"}, w.Family()):
+		case otherGroups && !slices.Contains([]string{"own", "one", "many", "hold"}, w.Family()):
 			// Other numbers of groups are compared only for their throughput.
 		case previous && !slices.Contains(previousFamilies, w.Family()):
 		case w.Systems != nil && !slices.Contains(w.Systems, kind):
 		case w.TLS && !slices.Contains([]string{"palisade", "clients", "etcd"}, kind):
 			r.skip(Skip{System: name, Workload: w.Name, Reason: "the driver has no TLS"})
-		case w.Groups != 0 && !sharded && !previous:
+		case w.Groups != 0 && !sharded:
 			r.skip(Skip{System: name, Workload: w.Name, Reason: "not sharded"})
 		default:
 			list = append(list, &measurement{system: system, workload: w})

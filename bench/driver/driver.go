@@ -70,13 +70,6 @@ type Sharded interface {
 	DefaultGroups() int
 }
 
-// Variant is a Driver for another build or configuration of Palisade. It runs only the own,
-// one, many and hold workloads. Another build also runs leader and frozen.
-type Variant interface {
-	// Variant does nothing.
-	Variant()
-}
-
 // Members is the default cluster size of replicated systems.
 const Members = 3
 

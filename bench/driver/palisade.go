@@ -66,9 +66,6 @@ type PalisadeGroups struct {
 // Name implements Driver.
 func (d PalisadeGroups) Name() string { return fmt.Sprint("groups-", d.Groups) }
 
-// Variant implements Variant.
-func (PalisadeGroups) Variant() {}
-
 // Open implements Driver.
 func (d PalisadeGroups) Open(ctx context.Context, s Config) (Cluster, error) {
 	s.Groups = d.Groups
@@ -76,7 +73,11 @@ func (d PalisadeGroups) Open(ctx context.Context, s Config) (Cluster, error) {
 }
 
 // PalisadePrevious is like Palisade, but uses an earlier build of this benchmark for the nodes.
-type PalisadePrevious struct{ Program string }
+type PalisadePrevious struct {
+	Palisade
+	Program string
+	Clients bool // the workers use clients of this build, as with PalisadeClients
+}
 
 // Name implements Driver.
 func (PalisadePrevious) Name() string { return "previous" }
@@ -84,15 +85,12 @@ func (PalisadePrevious) Name() string { return "previous" }
 // Version implements Driver.
 func (d PalisadePrevious) Version() string { return filepath.Base(d.Program) }
 
-// Missing implements Driver.
-func (PalisadePrevious) Missing() string { return "" }
-
-// Variant implements Variant.
-func (PalisadePrevious) Variant() {}
-
 // Open implements Driver.
 func (d PalisadePrevious) Open(ctx context.Context, s Config) (Cluster, error) {
 	s.Program = d.Program
+	if d.Clients {
+		return PalisadeClients{}.Open(ctx, s)
+	}
 	return openPalisade(ctx, s)
 }
 

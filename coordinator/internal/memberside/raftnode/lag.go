@@ -134,7 +134,7 @@ func (l *lagMonitor) observe(voter catalog.ReplicaID, m *raftpb.Message) (change
 		}
 		// During continuous reads, a learner gets only heartbeats without a commit index; see
 		// sendLearnerHeartbeats. Its acknowledgments are then the only sign of progress.
-		if index := min(m.LogIndex, l.commit); m.Type == raftpb.ReplicateResp && !m.Reject && index > f.index {
+		if index := min(m.LogIndex, l.commit); isAcknowledgment(m) && index > f.index {
 			f.advanceTo(index, l.commit)
 		}
 	case m.Commit != 0 && m.Commit != f.index:

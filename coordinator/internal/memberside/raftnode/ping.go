@@ -23,7 +23,7 @@ import (
 //
 // Pings between all members would take half the CPU time of an idle cluster. So a node that leads no group, writes
 // no entries and hears from a peer that is not idle becomes idle. It pings rarely, and is never found silent.
-// The checks of that peer wake it often enough to notice a write.
+// A write ends that state. No timer is needed to notice one, because the pinger still runs to check that peer.
 //
 // It is safe for concurrent use.
 type pinger struct {
