@@ -31,7 +31,7 @@ import (
 // If Acquire fails, the request is withdrawn in the background and needs no
 // cleanup. The error wraps the context's error or one of the following:
 //   - [ErrInvalid]: key is not 1 to 512 bytes long, or an option is invalid.
-//   - [ErrUnavailable]: the group was overloaded or did not respond before ctx was done, the members
+//   - [ErrUnavailable]: the group was overloaded or unreachable at the deadline, the members
 //     are low on disk space, or they rejected this client's first connection.
 //   - [ErrPermissionDenied]: the client's policy does not allow the key or an option.
 //   - [ErrLeaseLost]: the max hold ended before Acquire could return the lease.
@@ -96,7 +96,7 @@ func (c *Coordinator) TryAcquireAll(ctx context.Context, keys []string, opts ...
 }
 
 // Do acquires key, calls fn, and releases the lease when fn returns or panics. To call fn only if
-// the key is free, pass WithWaitTimeout(0).
+// the key is free, use [Coordinator.TryDo].
 //
 // The context passed to fn is canceled when ctx is done or the lease ends. To
 // finish a step after ctx is done, fn can use [Lease.Context] instead.
@@ -105,40 +105,80 @@ func (c *Coordinator) TryAcquireAll(ctx context.Context, keys []string, opts ...
 // before fn returned, the result also wraps [ErrLeaseLost], even if fn succeeded.
 // Do waits for the release as [Lease.Release] does, but does not report an
 // unconfirmed release as an error.
+//
+// If fn takes other locks, its error can also match [ErrLocked] or [ErrUnavailable]. Before you skip or
+// repeat the work, check [Error.Outcome], which is [OutcomeApplied] if fn was called.
 func (c *Coordinator) Do(ctx context.Context, key string, fn func(context.Context, *Lease) error, opts ...AcquireOption) error {
-	if fn == nil {
-		return &Error{"Do", truncate(key), OutcomeNotApplied, errNilFunc}
-	}
-	return c.do(ctx, "Do", []string{key}, opts, func(ctx context.Context, s *leaseState) error { return fn(ctx, &Lease{s: s}) })
+	_, err := c.do(ctx, "Do", []string{key}, false, opts, withLease(fn))
+	return err
+}
+
+// TryDo is like Do, but calls fn only if it gets key without queuing. ran reports whether it called fn:
+//
+//	ran    err      meaning
+//	true   nil      fn succeeded
+//	true   non-nil  fn failed, or the lease was lost
+//	false  nil      the key has a conflicting holder or an earlier waiter
+//	false  non-nil  the try failed for another reason, such as [ErrUnavailable]
+//
+// Before it calls fn, it blocks and times out like [Coordinator.TryAcquire].
+func (c *Coordinator) TryDo(ctx context.Context, key string, fn func(context.Context, *Lease) error, opts ...AcquireOption) (ran bool, err error) {
+	return c.do(ctx, "TryDo", []string{key}, true, opts, withLease(fn))
 }
 
 // DoAll is like Do but locks several keys, as [Coordinator.AcquireAll] does.
 func (c *Coordinator) DoAll(ctx context.Context, keys []string, fn func(context.Context, *LeaseSet) error, opts ...AcquireOption) error {
-	if fn == nil {
-		return &Error{"DoAll", formatKeys(keys), OutcomeNotApplied, errNilFunc}
-	}
-	return c.do(ctx, "DoAll", keys, opts, func(ctx context.Context, s *leaseState) error { return fn(ctx, &LeaseSet{Lease{s: s}}) })
+	_, err := c.do(ctx, "DoAll", keys, false, opts, withLeaseSet(fn))
+	return err
 }
 
-// do implements Do and DoAll.
-func (c *Coordinator) do(ctx context.Context, op string, keys []string, opts []AcquireOption, fn func(context.Context, *leaseState) error) error {
-	r, err := c.newRequest(op, keys, false, opts)
+// TryDoAll is like TryDo but locks several keys, as [Coordinator.TryAcquireAll] does.
+func (c *Coordinator) TryDoAll(ctx context.Context, keys []string, fn func(context.Context, *LeaseSet) error, opts ...AcquireOption) (ran bool, err error) {
+	return c.do(ctx, "TryDoAll", keys, true, opts, withLeaseSet(fn))
+}
+
+// A doFunc calls the function of Do or one of its variants. It is nil if that function is.
+type doFunc func(context.Context, *leaseState) error
+
+func withLease(fn func(context.Context, *Lease) error) doFunc {
+	if fn == nil {
+		return nil
+	}
+	return func(ctx context.Context, s *leaseState) error { return fn(ctx, &Lease{s: s}) }
+}
+
+func withLeaseSet(fn func(context.Context, *LeaseSet) error) doFunc {
+	if fn == nil {
+		return nil
+	}
+	return func(ctx context.Context, s *leaseState) error { return fn(ctx, &LeaseSet{Lease{s: s}}) }
+}
+
+// do implements Do and its variants.
+func (c *Coordinator) do(ctx context.Context, op string, keys []string, try bool, opts []AcquireOption, fn doFunc) (ran bool, err error) {
+	if fn == nil {
+		return false, &Error{op, formatKeys(keys), OutcomeNotApplied, errNilFunc}
+	}
+	r, err := c.newRequest(op, keys, try, opts)
 	if err != nil {
-		return err
+		return false, err
 	}
 	if r.hasID {
 		r.returned = make(chan struct{})
 		defer c.dedup.unreserve(r)
 	}
 	s, err := c.acquireRequest(ctx, r)
-	if err != nil {
-		return err
+	if try && errors.Is(err, ErrLocked) {
+		return false, checkContext(ctx, op, r.keys...)
 	}
-	return s.run(ctx, op, func(ctx context.Context) error { return fn(ctx, s) })
+	if err != nil {
+		return false, err
+	}
+	return true, s.run(ctx, op, fn)
 }
 
 // run calls fn and then releases the lease, even after a panic or Goexit.
-func (s *leaseState) run(ctx context.Context, op string, fn func(context.Context) error) (err error) {
+func (s *leaseState) run(ctx context.Context, op string, fn doFunc) (err error) {
 	bound, cancel := s.bind(ctx)
 	returned := false
 	finish := func() {
@@ -149,12 +189,20 @@ func (s *leaseState) run(ctx context.Context, op string, fn func(context.Context
 		end := s.err()
 		// An unconfirmed release continues in the background.
 		_ = s.release(ctx)
-		if end != nil && !errors.Is(end, ErrReleased) {
+		lost := end != nil && !errors.Is(end, ErrReleased)
+		switch {
+		case lost && ctx.Err() == nil && isCancellation(bound, err):
+			// Only the loss has canceled fn. The caller would take context.Canceled for its own shutdown.
+			err = s.error(op, OutcomeApplied, end)
+		case lost:
 			err = errors.Join(s.error(op, OutcomeApplied, end), err)
+		case err != nil && errors.As(err, new(*Error)):
+			// The Outcome of a call that fn has made must not be taken for that of this one.
+			err = s.error(op, OutcomeApplied, err)
 		}
 	}
 	defer finish()
-	err = fn(bound)
+	err = fn(bound, s)
 	returned = true
 	return err
 }
@@ -424,6 +472,7 @@ type call struct {
 	group  *group
 	owner  *leaseState
 	claims []statemachine.Claim
+	began  time.Time
 	round  *round // nil if the call was made alone
 	// queued is nil unless the request is queued.
 	queued    atomic.Pointer[session.Queued]
@@ -454,6 +503,7 @@ func (g *group) newCall(owner *leaseState, req session.Request) *call {
 		group:     g,
 		owner:     owner,
 		claims:    req.Claims,
+		began:     time.Now(),
 		result:    make(chan callResult, 1),
 		queues:    req.Wait,
 		tentative: req.Tentative,
@@ -517,13 +567,15 @@ func (cl *call) wait(ctx context.Context, abort <-chan error) callResult {
 func (cl *call) canceledError(ctx context.Context) error {
 	err := contextError(ctx)
 	g := cl.group
-	if cl.queued.Load() == nil && g.limited.Load() && !g.renewalFailing.Load() && g.route.Status().Ready {
+	queued := cl.queued.Load() != nil
+	timedOut := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errNoResponse)
+	if timedOut && !queued && g.limited.Load() && !g.failing() {
 		return fmt.Errorf("%w: group %d is overloaded, so make fewer calls or allow them more time: %w", ErrUnavailable, g.id, err)
 	}
 	// If the request was queued and the group then became unreachable, the key may have been
 	// released since. The outage is then the reason for the wait, not the last known holder.
-	if cl.queued.Load() == nil || g.renewalFailing.Load() || !g.route.Status().Ready {
-		return g.c.unavailable(fmt.Errorf("no response from group %d: %w", g.id, err))
+	if !queued || g.failing() {
+		return g.view.interrupted(fmt.Errorf("no response from group %d: %w", g.id, err), time.Since(cl.began))
 	}
 	holders := slices.DeleteFunc(cl.holders(), cl.sharesWith)
 	if len(holders) == 0 {

@@ -320,7 +320,6 @@ func TestAcquire_DetectsSelfDeadlock(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.WithValue(lease.Context(), valueKey{}, 1), harness.Timeout)
 			defer cancel()
 			wouldDeadlock(t, ctx, "key")
-			wouldDeadlock(t, context.WithoutCancel(ctx), "key")
 		})
 		step(t, "lease set context", func() {
 			wouldDeadlock(t, set.Context(), "a")

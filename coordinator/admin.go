@@ -286,13 +286,13 @@ func (a adminCalls) Counters() bridge.Counters {
 
 // The remaining methods are for package history, which must know what a call has asked for.
 
-// ResolveOptions reads acquire options, which are opaque. try is set if they keep a request from queuing.
-func (a adminCalls) ResolveOptions(keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, try bool) {
+// ResolveOptions reads acquire options, which are opaque.
+func (a adminCalls) ResolveOptions(keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration) {
 	r, _ := a.c.newRequest("", keys, false, opts) // the acquire call returns the same error
 	for _, key := range keys {
 		access = append(access, r.access(key))
 	}
-	return access, r.ttl, r.minHold, r.lockDelay, r.try
+	return access, r.ttl, r.minHold, r.lockDelay
 }
 
 // EndsDelay reports whether opts include WithEndDelay.

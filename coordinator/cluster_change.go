@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/router"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -169,6 +170,7 @@ func (v *clusterView) read(ctx context.Context, fn func(context.Context) error) 
 
 // call is like read, but continues when the view stops accepting requests.
 func (v *clusterView) call(ctx context.Context, fn func(context.Context) error) error {
+	began := time.Now()
 	err := v.router.WaitConnected(ctx)
 	if err == nil {
 		err = fn(ctx)
@@ -183,9 +185,9 @@ func (v *clusterView) call(ctx context.Context, fn func(context.Context) error) 
 	case ctx.Err() == nil:
 		return v.c.unavailable(err)
 	case errors.Is(err, ctx.Err()) || errors.Is(err, context.Cause(ctx)):
-		return v.c.unavailable(contextError(ctx))
+		return v.interrupted(contextError(ctx), time.Since(began))
 	}
-	return v.c.unavailable(fmt.Errorf("%w; last attempt: %v", contextError(ctx), err))
+	return v.interrupted(fmt.Errorf("%w; last attempt: %v", contextError(ctx), err), time.Since(began))
 }
 
 // waitConnected waits until the groups are known, subject to the response timeout.

@@ -57,9 +57,9 @@ type ClientConfig struct {
 	// spaces. The default is the host name.
 	Instance string
 
-	// TTL, Limits, Logger and Observers are the same as in member.Config. TTL must be at
-	// least 4 × the members' ElectionTimeout. Connect does not know that value, so it may
-	// accept a TTL that makes acquires fail with ErrInvalid. If TTL is zero and the client's policy
+	// TTL, Limits, Logger and Observers are the same as in member.Config. TTL must be from
+	// 4 × the members' ElectionTimeout to their MaxTTL. Connect does not know those values, so it may
+	// accept a TTL that makes acquires and Started fail with ErrInvalid. If TTL is zero and the client's policy
 	// allows less than DefaultTTL, the default is the policy's limit.
 	TTL       time.Duration
 	Limits    Limits

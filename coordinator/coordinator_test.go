@@ -585,6 +585,32 @@ func TestDedup_FunctionsNeverOverlap(t *testing.T) {
 	}
 }
 
+func TestTryDo_ReportsWhetherFunctionRan(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		mustAcquire(t, c, key2)
+		job := func(ctx context.Context, _ *Lease) error {
+			_, err := c.Acquire(ctx, key2, WithWaitTimeout(time.Second))
+			return err
+		}
+		ran, err := c.TryDo(t.Context(), key2, job)
+		require.False(t, ran)
+		require.NoError(t, err)
+
+		ran, err = c.TryDo(t.Context(), key1, job)
+		require.True(t, ran)
+		var failure *Error
+		require.ErrorAs(t, err, &failure)
+		require.Equal(t, OutcomeApplied, failure.Outcome)
+
+		require.ErrorIs(t, c.Do(t.Context(), key1, job, WithWaitTimeout(0)), ErrInvalid)
+
+		b.setFault(1, dropProposal)
+		ran, err = c.TryDo(t.Context(), key1, job)
+		require.False(t, ran)
+		require.ErrorIs(t, err, ErrUnavailable)
+	})
+}
+
 func TestDoAll_ReportsLockedKey(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		do := func(ctx context.Context, opts ...AcquireOption) error {
@@ -593,8 +619,13 @@ func TestDoAll_ReportsLockedKey(t *testing.T) {
 				return nil
 			}, opts...)
 		}
+		try := func(opt AcquireOption) bool {
+			ran, err := c.TryDoAll(t.Context(), bothKeys, func(context.Context, *LeaseSet) error { return nil }, opt)
+			require.NoError(t, err)
+			return ran
+		}
 		requireLocked := func(opt AcquireOption) {
-			require.Equal(t, ResultLocked, resultOf(do(t.Context(), opt, WithWaitTimeout(0))))
+			require.False(t, try(opt))
 			err := do(t.Context(), opt, WithWaitTimeout(time.Second))
 			require.ErrorIs(t, err, ErrLocked)
 			require.Equal(t, ResultTimeout, resultOf(err))
@@ -611,7 +642,7 @@ func TestDoAll_ReportsLockedKey(t *testing.T) {
 		require.NoError(t, holder.Release(t.Context()))
 		requireLocked(id) // its function runs
 		require.NoError(t, <-first)
-		require.NoError(t, do(t.Context(), id, WithWaitTimeout(0)))
+		require.True(t, try(id))
 
 		defer b.holdProposals(1)()
 		spawn(func() error { return do(t.Context(), id, WithWaitTimeout(2*time.Second)) })

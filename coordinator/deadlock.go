@@ -70,7 +70,7 @@ func (r *request) enclosingLeases() (leases []*leaseState) {
 	if r.try {
 		return nil
 	}
-	for lc := enclosingLease(r.values); lc != nil; lc = enclosingLease(lc.parent) {
+	for lc := enclosingLease(r.values); lc != nil; lc = enclosingLease(lc.caller) {
 		if lc.lease.view == r.view && lc.lease.err() == nil && !slices.Contains(leases, lc.lease) {
 			leases = append(leases, lc.lease)
 		}

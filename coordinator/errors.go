@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -38,6 +39,9 @@ var (
 
 	// ErrUnavailable marks a temporary failure, such as a loss of quorum. The error
 	// also wraps the cause. The call may be retried.
+	//
+	// A canceled call never matches it. A call that reaches its deadline does only if the cluster is at
+	// fault: it is overloaded, is known to be unreachable, or has not responded for one election timeout.
 	ErrUnavailable = errors.New("unavailable")
 
 	// ErrWouldDeadlock means that the call would wait forever for a lease that its own
@@ -48,6 +52,9 @@ var (
 	// reports it as ErrLocked. A cycle is detected about one second after it forms, and only
 	// one of its calls fails. Detection requires every nested acquire in the cycle to use a
 	// context from Do, Lease.Context or Lease.Bind.
+	//
+	// A context that derives from a lease through context.WithoutCancel is for work that outlives the
+	// lease. A call with such a context waits for its turn, so the holder must not wait for that call.
 	ErrWouldDeadlock = errors.New("deadlock")
 
 	// ErrModeMismatch means that a key was used both as a semaphore and as a lock, or with two
@@ -101,13 +108,13 @@ var (
 	// ErrPermissionDenied means that the call needs an admin certificate, that the client's policy
 	// does not allow it, or that its tenant is denied; see member.Config.PolicyFile. It also means that a [Handle]
 	// has the wrong secret. The text says which.
-	// If the policy's MaxWaiters refuses the call, the error also matches ErrQueueFull.
 	ErrPermissionDenied error = catalog.ErrPermissionDenied
 )
 
 var (
 	errNoResponse = errors.New("timed out waiting for the cluster")
 	errNodeFull   = fmt.Errorf("%w: process has reached Limits.MaxRequests", ErrQueueFull)
+	errKeyFull    = fmt.Errorf("%w: the key has Limits.MaxWaiters waiters", ErrQueueFull)
 	errNilFunc    = fmt.Errorf("%w: function is nil", ErrInvalid)
 )
 
@@ -222,6 +229,30 @@ func (c *Coordinator) peerRejectedError(r *transport.RejectedError) error {
 	return e
 }
 
+// interrupted returns the error of a call whose context ended before the cluster responded. cause wraps the
+// result of contextError. silence is how long the call had waited for that response, or 0 if unknown.
+//
+// Suppose that an HTTP handler takes a lock, and that its client disconnects, or its deadline passes,
+// during the millisecond that the commit takes. If that were ErrUnavailable, a busy service would count
+// outages all day on a healthy cluster. So ErrUnavailable needs evidence that the cluster is at fault.
+func (v *clusterView) interrupted(cause error, silence time.Duration) error {
+	outage := silence >= v.c.electionTimeout() || v.failing()
+	if errors.Is(cause, errNoResponse) || errors.Is(cause, context.DeadlineExceeded) && outage {
+		return v.c.unavailable(cause)
+	}
+	return cause
+}
+
+// failing reports whether this process knows that it cannot take locks in some group.
+func (v *clusterView) failing() bool {
+	return !v.router.Connected() || v.c.recovering() || slices.ContainsFunc(v.groups, (*group).failing)
+}
+
+// failing is like clusterView.failing for one group. A client knows nothing of a group that it has not needed.
+func (g *group) failing() bool {
+	return g.renewalFailing.Load() || g.route.Active() && !g.route.Status().Ready
+}
+
 // unavailable wraps cause in ErrUnavailable and appends any known problems with
 // peers, which usually explain it.
 func (c *Coordinator) unavailable(cause error) error {
@@ -309,8 +340,8 @@ func rejectionError(e session.Rejected) error {
 	case statemachine.RejectedLocked:
 		return &LockedError{holdersOf(e.Holders)}
 	case statemachine.RejectedQueueFull:
-		return fmt.Errorf("%w: the key has Limits.MaxWaiters waiters, or %d holders and waiters: "+
-			"try again later, or see whose they are with `palisadectl lock inspect`", ErrQueueFull, statemachine.MaxKeyRequests)
+		return fmt.Errorf("%w, or %d holders and waiters: "+
+			"try again later, or see whose they are with `palisadectl lock inspect`", errKeyFull, statemachine.MaxKeyRequests)
 	case statemachine.RejectedSessionFull:
 		return fmt.Errorf("%w: this process has %d leases and waiting requests in the key's group: "+
 			"release some, or spread the keys over more processes or groups", ErrQueueFull, statemachine.MaxSessionRequests)

@@ -183,10 +183,11 @@ const (
 	ResultOther       AcquireResult = iota // any error not listed below
 	ResultAcquired                         // success
 	ResultLocked                           // ErrLocked, for a call that does not queue
-	ResultQueueFull                        // Limits.MaxWaiters or ClientLimits was reached
+	ResultQueueFull                        // Limits.MaxWaiters was reached
 	ResultNodeFull                         // Limits.MaxRequests was reached
-	ResultTimeout                          // the deadline or wait timeout passed while queued
-	ResultCanceled                         // the context was canceled while queued
+	ResultOverQuota                        // any other ErrQueueFull: the members have refused the request because of a quota or policy
+	ResultTimeout                          // the deadline or wait timeout passed, and the cluster was not at fault
+	ResultCanceled                         // the context was canceled
 	ResultUnavailable                      // ErrUnavailable
 	ResultLost                             // ErrLeaseLost or ErrRevoked
 	ResultDeadlock                         // ErrWouldDeadlock
@@ -194,7 +195,7 @@ const (
 )
 
 func (r AcquireResult) String() string {
-	return enumName(r, "other", "acquired", "locked", "queue_full", "node_full", "timeout", "canceled", "unavailable", "lost", "deadlock", "closed")
+	return enumName(r, "other", "acquired", "locked", "queue_full", "node_full", "over_quota", "timeout", "canceled", "unavailable", "lost", "deadlock", "closed")
 }
 
 // resultOf classifies err by its most specific cause.
@@ -206,8 +207,10 @@ func resultOf(err error) AcquireResult {
 		return ResultLocked
 	case errors.Is(err, errNodeFull):
 		return ResultNodeFull
-	case errors.Is(err, ErrQueueFull):
+	case errors.Is(err, errKeyFull):
 		return ResultQueueFull
+	case errors.Is(err, ErrQueueFull):
+		return ResultOverQuota
 	case errors.Is(err, ErrClosed):
 		return ResultClosed
 	case errors.Is(err, ErrWouldDeadlock):

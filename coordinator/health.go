@@ -177,7 +177,7 @@ func (c *Coordinator) noRouteError(g *group, peers []protocol.Peer) error {
 // because the member takes locks through the others meanwhile. Ready can therefore still
 // fail after WaitReady has returned.
 //
-// If ctx is done first, the error wraps [ErrUnavailable] and names any members that
+// If the deadline of ctx passes in an outage, the error wraps [ErrUnavailable] and names any members that
 // are unreachable or rejected the handshake. WaitReady fails without waiting for ctx
 // if the members are low on disk space, after a fatal error, or if the seeds have
 // rejected this client.

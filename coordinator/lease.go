@@ -39,7 +39,7 @@ func (s State) String() string {
 //
 // Always release a lease. Garbage collection never does so: an unreachable Lease
 // stays locked until its max hold elapses or the Coordinator closes. Such a leak
-// is reported to member.Config.Logger unless the request has an ID.
+// is logged as a warning unless the request has an ID.
 //
 // A Lease is safe for concurrent use. Only Release, Detach and EnsureRemaining block.
 type Lease struct {
@@ -60,7 +60,7 @@ func (l *Lease) init(s *leaseState) {
 	l.s = s
 	// With a request ID, another Lease may share s, so an unreachable Lease does not
 	// imply a leak.
-	if s.c.cfg.Logger != nil && !s.hasID {
+	if s.c.events.logs != nil && !s.hasID {
 		l.leakCheck = runtime.AddCleanup(l, (*leaseState).reportLeak, s)
 	}
 }
@@ -128,7 +128,7 @@ func (l *Lease) Remaining() time.Duration { return l.s.remaining() }
 //
 // It returns [ErrInvalid] if d is at least 0.9 × TTL or extends past the max hold.
 // It returns [ErrLeaseLost] or [ErrReleased] if the lease has ended, and
-// [ErrUnavailable] if ctx is done before a renewal commits.
+// the context's error if ctx is done before a renewal commits.
 func (l *Lease) EnsureRemaining(ctx context.Context, d time.Duration) error {
 	return l.s.ensureRemaining(ctx, d)
 }

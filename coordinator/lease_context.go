@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 )
 
 // leaseContext is a context that is canceled when its lease ends or its parent is
@@ -12,12 +13,15 @@ type leaseContext struct {
 	context.Context
 	cancel context.CancelCauseFunc
 	parent context.Context
+	// caller leads to the other leases that the holder has. It is parent, except that the parent of
+	// Lease.Context is never canceled, and so leads to none.
+	caller context.Context
 	lease  *leaseState
 }
 
 func newLeaseContext(parent context.Context, s *leaseState) *leaseContext {
 	ctx, cancel := context.WithCancelCause(parent)
-	return &leaseContext{ctx, cancel, parent, s}
+	return &leaseContext{Context: ctx, cancel: cancel, parent: parent, caller: parent, lease: s}
 }
 
 // Err checks the lease against the clock, so it reports a loss even if no timer
@@ -38,10 +42,62 @@ func (c *leaseContext) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// enclosingLease returns the innermost leaseContext that ctx derives from, or nil.
+// enclosingLease returns the innermost leaseContext whose end cancels ctx, or nil.
+//
+// Suppose that the function of Do starts a goroutine with context.WithoutCancel(ctx), and does not wait for
+// it. The goroutine's context still has the lease among its values. If that counted, its request for the same
+// key would fail as a deadlock, although Do is about to release the key.
 func enclosingLease(ctx context.Context) *leaseContext {
 	c, _ := ctx.Value(leaseContextKey{}).(*leaseContext)
+	if c == nil || outlivesLease(ctx) {
+		return nil
+	}
 	return c
+}
+
+var withoutCancelType = reflect.TypeOf(context.WithoutCancel(context.Background()))
+
+// maxContextDepth ends the search of outlivesLease in an application's context that refers to itself.
+const maxContextDepth = 1000
+
+// outlivesLease reports whether context.WithoutCancel lies between ctx and its innermost leaseContext.
+//
+// The methods of a context show that only until it gets a cancellation of its own, as in
+// WithTimeout(WithoutCancel(ctx), d). So outlivesLease also follows the parents by reflection. It returns
+// false at a context whose parent it cannot find.
+func outlivesLease(ctx context.Context) bool {
+	if ctx.Done() == nil {
+		return true
+	}
+	v := reflect.ValueOf(ctx)
+	for range maxContextDepth {
+		switch {
+		case !v.IsValid(), v.Type() == reflect.TypeFor[*leaseContext]():
+			return false
+		case v.Type() == withoutCancelType:
+			return true
+		}
+		v = embeddedContext(v)
+	}
+	return false
+}
+
+// embeddedContext returns the context that v embeds, or the zero Value. That is the parent of every
+// context of the standard library, other than the result of WithoutCancel, and of most others.
+func embeddedContext(v reflect.Value) reflect.Value {
+	v = reflect.Indirect(v)
+	if v.Kind() != reflect.Struct {
+		return reflect.Value{}
+	}
+	field, ok := v.Type().FieldByName("Context")
+	if !ok || field.Type != reflect.TypeFor[context.Context]() {
+		return reflect.Value{}
+	}
+	parent, err := v.FieldByIndexErr(field.Index)
+	if err != nil {
+		return reflect.Value{}
+	}
+	return parent.Elem()
 }
 
 // context implements Lease.Context.
@@ -50,6 +106,7 @@ func (s *leaseState) context() context.Context {
 	defer s.mu.Unlock()
 	if s.ctx == nil {
 		s.ctx = newLeaseContext(context.WithoutCancel(s.values), s)
+		s.ctx.caller = s.values
 		if s.endErr != nil {
 			s.ctx.cancel(s.endErr)
 		}
@@ -108,11 +165,15 @@ func checkContext(ctx context.Context, op string, keys ...string) error {
 func contextError(ctx context.Context) error {
 	err := ctx.Err()
 	cause := context.Cause(ctx)
-	if cause == errNoResponse {
+	switch {
+	case cause == errNoResponse:
 		return cause
+	case cause == nil, errors.Is(cause, err):
+		return err
+	case errors.As(cause, new(*Error)):
+		// An errgroup cancels its context with the first error. If that is the ErrLocked of a call
+		// for key a, the canceled call for key b must not match it.
+		return fmt.Errorf("%w: %v", err, cause)
 	}
-	if cause != nil && !errors.Is(cause, err) {
-		return fmt.Errorf("%w: %w", err, cause)
-	}
-	return err
+	return fmt.Errorf("%w: %w", err, cause)
 }

@@ -174,7 +174,7 @@ func (s *leaseState) canceledError(ctx context.Context) error {
 	case activated: // the grant raced with the cancellation
 		return contextError(ctx)
 	case cl == nil:
-		return s.c.unavailable(contextError(ctx))
+		return s.view.interrupted(contextError(ctx), 0)
 	}
 	return cl.canceledError(ctx)
 }
@@ -274,7 +274,7 @@ func (s *leaseState) waitWithdrawn(ctx context.Context) error {
 	case <-s.view.accepting.Done():
 		return s.view.err()
 	case <-ctx.Done():
-		return s.c.unavailable(contextError(ctx))
+		return s.view.interrupted(contextError(ctx), 0)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -398,6 +398,7 @@ func (s *leaseState) ensureRemaining(ctx context.Context, d time.Duration) error
 	if limit := keepalive.Validity(s.ttl); d >= limit {
 		return s.error(op, OutcomeNotApplied, fmt.Errorf("%w: duration is %v: must be less than %v (90%% of the TTL)", ErrInvalid, d, limit))
 	}
+	began := time.Now()
 	renewed := false
 	for {
 		s.mu.Lock()
@@ -412,7 +413,7 @@ func (s *leaseState) ensureRemaining(ctx context.Context, d time.Duration) error
 		case remaining >= d:
 			return nil
 		case ctx.Err() != nil:
-			return s.error(op, OutcomeUnknown, s.c.unavailable(contextError(ctx)))
+			return s.error(op, OutcomeUnknown, s.view.interrupted(contextError(ctx), time.Since(began)))
 		}
 		var groups []*group
 		for _, p := range parts {

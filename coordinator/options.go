@@ -19,7 +19,7 @@ type AcquireOption func(*acquireOptions)
 
 type acquireOptions struct {
 	ttl         time.Duration
-	waitTimeout time.Duration // 0 if unlimited, or if the request does not queue
+	waitTimeout time.Duration // 0 if unlimited
 	maxHold     time.Duration // 0 if unlimited
 	metadata    string
 	id          string
@@ -143,12 +143,12 @@ func WithTTL(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.ttl, o.hasTTL = d, true }
 }
 
-// WithWaitTimeout limits the wait for the lease to d, which must not be negative.
+// WithWaitTimeout limits the wait for the lease to d, which must be positive.
 // After d the call fails with [context.DeadlineExceeded]. The error also matches [ErrLocked] if the
-// request was queued, or [ErrUnavailable] if the group did not respond. The timeout does not
+// request was queued, or [ErrUnavailable] in an outage. The timeout does not
 // apply to the function passed to Do. By default only the context limits the wait.
 //
-// If d is 0, the call does not queue: it blocks and fails like [Coordinator.TryAcquire].
+// To take a key only if it is free, use [Coordinator.TryAcquire] or [Coordinator.TryDo].
 func WithWaitTimeout(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.waitTimeout, o.hasWaitTimeout = d, true }
 }
@@ -178,8 +178,8 @@ func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.m
 // at a time, in no particular order, and each with a lease of its own. The next starts only once
 // the function has returned, even if its lease was lost. Using one ID for them and for another
 // acquire method at the same time fails with [ErrInvalid]. Deadlock detection does not see a call
-// that waits for another with its ID, so give nested calls a timeout. With WithWaitTimeout(0), a
-// call returns [ErrLocked] instead of waiting for the other.
+// that waits for another with its ID, so give nested calls a timeout. TryDo and TryDoAll
+// treat the key as locked instead of waiting for the other call.
 //
 // Release a lost [LeaseSet] or a revoked [Lease] before reusing its ID; until then the
 // call may fail with [ErrLeaseLost].
@@ -222,9 +222,6 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 
 	var p problems
 	applyOptions(&r.acquireOptions, &p, opts)
-	if r.hasWaitTimeout && r.waitTimeout == 0 {
-		r.try = true
-	}
 	return r, c.validate(r, p)
 }
 
@@ -249,8 +246,8 @@ func (c *Coordinator) validate(r *request, p problems) error {
 	if shortest := protocol.MinTTL(e); r.ttl < shortest || r.ttl > maxTTL {
 		p.addf("TTL is %v: must be %v (4 election timeouts) to %v (Config.MaxTTL)", r.ttl, shortest, maxTTL)
 	}
-	if r.waitTimeout < 0 {
-		p.addf("wait timeout is %v: must not be negative", r.waitTimeout)
+	if r.hasWaitTimeout && r.waitTimeout <= 0 {
+		p.addf("wait timeout is %v: must be positive; omit it to wait without a limit, or use TryAcquire or TryDo not to wait", r.waitTimeout)
 	}
 	if r.hasMaxHold && r.maxHold < protocol.MinTTL(e) {
 		p.addf("max hold is %v: must be at least %v (4 election timeouts)", r.maxHold, protocol.MinTTL(e))

@@ -79,7 +79,7 @@ func (t *dedupTable) canceledError(ctx context.Context, r *request) error {
 	const format = "earlier request %q is still pending: %w"
 	cause := fmt.Errorf(format, r.id, contextError(ctx))
 	if !t.reservedByOther(r) { // the wait was for the groups, not for a function
-		return t.c.unavailable(cause)
+		return r.view.interrupted(cause, 0)
 	}
 	t.mu.Lock()
 	e := t.getLocked(r.id)
@@ -263,7 +263,7 @@ func (t *dedupTable) wait(ctx context.Context, e *dedupEntry, r *request) error 
 		// call them, and Close waits for that goroutine.
 		reason := ctx.Err()
 		if context.Cause(ctx) == errNoResponse {
-			reason = context.DeadlineExceeded // a responseTimer cancels its context
+			reason = errNoResponse // a responseTimer cancels its context
 		}
 		if t.leave(e, fmt.Errorf("%w: %w", errAllCanceled, reason)) {
 			return r.error(OutcomeUnknown, fmt.Errorf("request %q: %w", r.id, e.lease.canceledError(ctx)))

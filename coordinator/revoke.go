@@ -35,8 +35,8 @@ import (
 // Revoke never affects another lease on the key, so it is safe to repeat. The error wraps one of the following:
 //   - [ErrNotFound]: the request does not exist, or has already ended. If it has left a delay,
 //     the error says so; see [WithEndDelay].
-//   - [ErrUnavailable]: ctx was done, or the group did not respond in time, as for Inspect.
-//   - [ErrPermissionDenied], [ErrInvalid] or [ErrClosed].
+//   - [ErrUnavailable]: the group did not respond in time, as for Inspect.
+//   - [ErrPermissionDenied], [ErrInvalid], [ErrClosed] or the context's error.
 func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, reason string, opts ...RevokeOption) error {
 	const op = "Revoke"
 	o, p := newRevokeOptions(opts)

@@ -60,8 +60,17 @@ func (c *Coordinator) Run(ctx context.Context, work func(context.Context, *Coord
 
 // isCancellation reports whether err says only that ctx has ended.
 func isCancellation(ctx context.Context, err error) bool {
-	if joined, ok := err.(interface{ Unwrap() []error }); ok && err != context.Cause(ctx) {
-		return !slices.ContainsFunc(joined.Unwrap(), func(part error) bool { return !isCancellation(ctx, part) })
+	if errors.Is(context.Cause(ctx), err) { // the cause may itself wrap several errors
+		return true
+	}
+	switch err := err.(type) {
+	case interface{ Unwrap() []error }:
+		return !slices.ContainsFunc(err.Unwrap(), func(part error) bool { return !isCancellation(ctx, part) })
+	case interface{ Unwrap() error }:
+		// An Error is one failure, however many causes it wraps, unless it holds the result of Do's function.
+		if e, ok := err.(*Error); !ok || e.Outcome == OutcomeApplied {
+			return isCancellation(ctx, err.Unwrap())
+		}
 	}
 	return errors.Is(err, ctx.Err()) || errors.Is(err, context.Cause(ctx))
 }

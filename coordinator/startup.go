@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
@@ -36,7 +37,7 @@ const (
 // A member has started when its own replicas vote and have caught up, however long that takes. It also
 // waits while a group replaces a lost voter, unless it has restarted as a voter of that group. A spare
 // has started when the members have reached it at its advertised address and none is waiting to be
-// replaced, and a client when it has connected.
+// replaced, and a client when it has connected to a cluster that allows its TTL.
 //
 // Each also counts as started after one minute in which
 // it could not reach a quorum of every group, so that a fix can be deployed during an outage. A process
@@ -71,6 +72,16 @@ func (c *Coordinator) checkStarted() error {
 	}
 	if router := c.view().router; !router.Connected() {
 		return cmp.Or(router.Denied(), c.unavailable(errNotConnected))
+	}
+	// Connect could not compare the TTL with the cluster's limits. If it is outside them, every acquire
+	// fails, so the rollout must stop.
+	if c.host == nil && !c.usesDefaultTTL {
+		cluster, _ := c.view().router.Cluster()
+		var check setting.Checker
+		c.cfg.validateCommon(&check, cluster.ElectionTimeout, cluster.MaxTTL)
+		if err := errors.Join(check.Problems...); err != nil {
+			return fmt.Errorf("%w: %w", ErrInvalid, err)
+		}
 	}
 	c.started.Store(true)
 	return nil

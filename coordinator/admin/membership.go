@@ -25,7 +25,7 @@ var (
 // Resize blocks until the cluster has recorded the request, which needs a quorum in group 1. The change
 // then continues in the background, even across restarts. Repeating a call is harmless.
 //
-// If ctx is done first, the error wraps [coordinator.ErrUnavailable] and the request may still take
+// If ctx is done first, the error wraps the context's error, and the request may still take
 // effect. After the following errors, nothing has changed:
 //   - [coordinator.ErrInvalid]: size is not valid as member.Config.Size, as when it is no multiple of
 //     member.Config.Replicas, or the only member has no member.Config.Seeds.
@@ -72,7 +72,7 @@ func SetAutoRepair(ctx context.Context, c *coordinator.Coordinator, enabled bool
 // member that runs with an empty store. Leaders may continue to move. A removal blocks the call
 // until there is a spare. A Resize for which there are too few spares does not; see Cluster.Warnings.
 //
-// If ctx is done first, the error wraps [coordinator.ErrUnavailable] and the context's error, and
+// If ctx is done first, the error wraps the context's error, and
 // describes a pending step.
 func WaitReconciled(ctx context.Context, c *coordinator.Coordinator) error {
 	return bridge.AdminOf(c).WaitReconciled(ctx, "WaitReconciled", func(status catalog.Status) string {

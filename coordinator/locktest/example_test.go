@@ -206,14 +206,14 @@ func ExampleNode_Wipe() {
 	})
 }
 
-// A Locker calls fn under a lock if key is free.
+// A Locker calls fn while it holds key.
 type Locker func(ctx context.Context, key string, fn func(context.Context, token.Token) error) error
 
 func NewLocker(c *coordinator.Coordinator) Locker {
 	return func(ctx context.Context, key string, fn func(context.Context, token.Token) error) error {
 		return c.Do(ctx, key, func(ctx context.Context, lease *coordinator.Lease) error {
 			return fn(ctx, lease.Token())
-		}, coordinator.WithWaitTimeout(0))
+		})
 	}
 }
 

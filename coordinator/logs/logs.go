@@ -61,7 +61,7 @@ type Options struct {
 	LinesPerMinute int
 }
 
-// New returns an observer that writes to logger. A slow handler causes events to
+// New returns an observer that writes to logger, or to [slog.Default] if that is nil. A slow handler causes events to
 // be dropped and counted; it never delays lock operations. Nodes that share the
 // observer also share its rate limits.
 func New(logger *slog.Logger, o Options) coordinator.Observer {
@@ -69,7 +69,7 @@ func New(logger *slog.Logger, o Options) coordinator.Observer {
 		o.LinesPerMinute = DefaultLinesPerMinute
 	}
 	return &observer{
-		logger:    logger,
+		logger:    cmp.Or(logger, slog.Default()),
 		options:   o,
 		limiter:   limiter{perMinute: o.LinesPerMinute, windows: make(map[string]*window)},
 		hadLeader: make(map[int]bool),

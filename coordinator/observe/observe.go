@@ -19,7 +19,6 @@
 package observe
 
 import (
-	"cmp"
 	"io"
 	"log/slog"
 	"net/http"
@@ -186,7 +185,7 @@ var _ bridge.LoggerReceiver = (*observer)(nil)
 
 // SetLogger implements bridge.LoggerReceiver.
 func (o *observer) SetLogger(logger *slog.Logger) {
-	o.logs.Store(logs.New(cmp.Or(logger, slog.Default()), o.options))
+	o.logs.Store(logs.New(logger, o.options))
 }
 
 // Attach implements coordinator.StatusObserver.

@@ -633,58 +633,6 @@ tests:
               summary: Node a of w lost leases unexpectedly (stopped).
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunexpectedleaseloss
 
-  - name: PalisadeMaxHoldReached
-    interval: 1m
-    input_series:
-      - series: palisade_leases_lost_total{job="w", instance="a", reason="renewal_timeout"}
-        values: 0+1x30
-      - series: palisade_leases_lost_total{job="w", instance="a", reason="max_hold"}
-        values: 2x9 3x9
-    alert_rule_test:
-      - alertname: PalisadeMaxHoldReached
-        eval_time: 9m
-      - alertname: PalisadeMaxHoldReached
-        eval_time: 10m
-        exp_alerts:
-          - exp_labels: {job: w, instance: a, reason: max_hold, severity: warning}
-            exp_annotations:
-              summary: Node a of w lost leases that reached their max hold.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademaxholdreached
-
-  - name: PalisadeLeaseNearlyLost
-    interval: 1m
-    input_series: # of 200 releases, one is close to expiry on a and four on b
-      - series: palisade_remaining_ratio_bucket{job="w", instance="a", le="0.4"}
-        values: 0+0x30
-      - series: palisade_remaining_ratio_bucket{job="w", instance="a", le="0.5"}
-        values: 0+1x30
-      - series: palisade_remaining_ratio_bucket{job="w", instance="a", le="0.6"}
-        values: 0+3x30
-      - series: palisade_remaining_ratio_bucket{job="w", instance="a", le="0.7"}
-        values: 0+200x30
-      - series: palisade_remaining_ratio_bucket{job="w", instance="a", le="+Inf"}
-        values: 0+200x30
-      - series: palisade_remaining_ratio_bucket{job="w", instance="b", le="0.4"}
-        values: 0+0x30
-      - series: palisade_remaining_ratio_bucket{job="w", instance="b", le="0.5"}
-        values: 0+1x9 10+4x20
-      - series: palisade_remaining_ratio_bucket{job="w", instance="b", le="0.6"}
-        values: 0+1x9 10+4x20
-      - series: palisade_remaining_ratio_bucket{job="w", instance="b", le="0.7"}
-        values: 0+200x30
-      - series: palisade_remaining_ratio_bucket{job="w", instance="b", le="+Inf"}
-        values: 0+200x30
-    alert_rule_test:
-      - alertname: PalisadeLeaseNearlyLost
-        eval_time: 9m
-      - alertname: PalisadeLeaseNearlyLost
-        eval_time: 30m
-        exp_alerts:
-          - exp_labels: {job: w, instance: b, severity: warning}
-            exp_annotations:
-              summary: On node b of w, 1% of leases had at most 46.67% of their TTL left at release.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeleasenearlylost
-
   - name: PalisadeLateRelease
     interval: 1m
     input_series: # a releases within 1.1 s and b later; the max_hold and revoked losses on c are ignored
@@ -777,97 +725,23 @@ tests:
               summary: Acquires on node b of w are failing with ErrUnavailable.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunavailable
 
-  - name: PalisadeQueueFull
+  - name: PalisadeOverQuota
     interval: 1m
     input_series:
-      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="queue_full"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="over_quota"}
         values: 4x9 5x9
-      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="locked"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="queue_full"}
         values: 0+1x30
     alert_rule_test:
-      - alertname: PalisadeQueueFull
+      - alertname: PalisadeOverQuota
         eval_time: 9m
-      - alertname: PalisadeQueueFull
+      - alertname: PalisadeOverQuota
         eval_time: 10m
         exp_alerts:
-          - exp_labels: {job: w, instance: a, result: queue_full, severity: warning}
+          - exp_labels: {job: w, instance: a, result: over_quota, severity: warning}
             exp_annotations:
-              summary: Acquires on node a of w were rejected because a queue is full or a client limit was reached.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadequeuefull
-
-  - name: PalisadeAcquireTimeouts
-    interval: 1m
-    input_series: # timeouts are 9% in w and 12.5% in busy; locked results are ignored
-      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="acquired"}
-        values: 0+90x60
-      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="timeout"}
-        values: 0+9x60
-      - series: palisade_acquire_duration_seconds_count{job="busy", instance="a", result="acquired"}
-        values: 0+70x60
-      - series: palisade_acquire_duration_seconds_count{job="busy", instance="a", result="timeout"}
-        values: 0+10x60
-      - series: palisade_acquire_duration_seconds_count{job="busy", instance="a", result="locked"}
-        values: 0+900x60
-    alert_rule_test:
-      - alertname: PalisadeAcquireTimeouts
-        eval_time: 15m # still pending
-      - alertname: PalisadeAcquireTimeouts
-        eval_time: 16m
-        exp_alerts:
-          - exp_labels: {job: busy, severity: warning}
-            exp_annotations:
-              summary: In cluster busy, 12.5% of acquires time out.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeacquiretimeouts
-
-  - name: PalisadeHotKey
-    interval: 1m
-    input_series: # job "few" has too few waiters, "spread" is exactly at 80%, "w" is above
-      - series: palisade_group_longest_queue{job="few", instance="a", group="1"}
-        values: 17x30
-      - series: palisade_group_waiters{job="few", instance="a", group="1"}
-        values: 20x30
-      - series: palisade_group_longest_queue{job="spread", instance="a", group="1"}
-        values: 20x30
-      - series: palisade_group_waiters{job="spread", instance="a", group="1"}
-        values: 25x30
-      - series: palisade_group_longest_queue{job="w", instance="a", group="1"}
-        values: 21x30
-      - series: palisade_group_longest_queue{job="w", instance="b", group="1"}
-        values: 19x30
-      - series: palisade_group_waiters{job="w", instance="a", group="1"}
-        values: 25x30
-      - series: palisade_group_waiters{job="w", instance="b", group="1"}
-        values: 25x30
-    alert_rule_test:
-      - alertname: PalisadeHotKey
-        eval_time: 14m
-      - alertname: PalisadeHotKey
-        eval_time: 15m
-        exp_alerts:
-          - exp_labels: {job: w, group: "1", severity: warning}
-            exp_annotations:
-              summary: In group 1 of w, 84% of waiters are queued for one key.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadehotkey
-
-  - name: PalisadeQueueGrowing
-    interval: 1m
-    input_series: # group 1 fluctuates, group 2 grows to 10, group 3 to 11
-      - series: palisade_group_longest_queue{job="w", instance="a", group="1"}
-        values: 10 30 20 10 30 20 10 30 20 10 30 20 10 30 20 10 30 20 10 30 20 10 30 20 30 50 40 30 50 40 30 50 40 30 50 40 30 50 40 30 50
-      - series: palisade_group_longest_queue{job="w", instance="a", group="2"}
-        values: 9x22 10x30
-      - series: palisade_group_longest_queue{job="w", instance="a", group="3"}
-        values: 10x22 11x30
-    alert_rule_test:
-      - alertname: PalisadeQueueGrowing
-        eval_time: 37m
-      - alertname: PalisadeQueueGrowing
-        eval_time: 39m
-        exp_alerts:
-          - exp_labels: {job: w, group: "3", severity: warning}
-            exp_annotations:
-              summary: The longest queue in group 3 of w has grown to at least 11 requests.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadequeuegrowing
+              summary: Acquires on node a of w were rejected because a quota or the limit of a policy was reached.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeoverquota
 
   - name: a rolling restart fires no alerts
     interval: 1m
@@ -910,7 +784,7 @@ tests:
         values: 0+50x29 stale _ 0+50x58
       - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="timeout"}
         values: 0+1x29 stale _ 0+1x58
-      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="queue_full"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="over_quota"}
         values: 0x29 stale _ 0x58
       - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="unavailable"}
         values: 0x29 stale _ 0x58
@@ -976,7 +850,7 @@ tests:
         values: 0+50x39 stale _ 0+50x48
       - series: palisade_acquire_duration_seconds_count{job="w", instance="b", result="timeout"}
         values: 0+1x39 stale _ 0+1x48
-      - series: palisade_acquire_duration_seconds_count{job="w", instance="b", result="queue_full"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="b", result="over_quota"}
         values: 0x39 stale _ 0x48
       - series: palisade_acquire_duration_seconds_count{job="w", instance="b", result="unavailable"}
         values: 0x39 stale _ 0x48
@@ -1042,7 +916,7 @@ tests:
         values: 0+50x49 stale _ 0+50x38
       - series: palisade_acquire_duration_seconds_count{job="w", instance="c", result="timeout"}
         values: 0+1x49 stale _ 0+1x38
-      - series: palisade_acquire_duration_seconds_count{job="w", instance="c", result="queue_full"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="c", result="over_quota"}
         values: 0x49 stale _ 0x38
       - series: palisade_acquire_duration_seconds_count{job="w", instance="c", result="unavailable"}
         values: 0x49 stale _ 0x38

@@ -248,7 +248,7 @@ type call struct {
 
 // optionReader reads options, which are opaque. The bridge.Admin of a Coordinator implements it.
 type optionReader interface {
-	ResolveOptions(keys []string, opts []coordinator.AcquireOption) (access []coordinator.Access, ttl, minHold, lockDelay time.Duration, try bool)
+	ResolveOptions(keys []string, opts []coordinator.AcquireOption) (access []coordinator.Access, ttl, minHold, lockDelay time.Duration)
 	EndsDelay([]coordinator.RevokeOption) bool
 }
 
@@ -257,11 +257,7 @@ func (c *Client) options() optionReader { return bridge.AdminOf(c.coordinator).(
 // request describes an acquire. The keys must be sorted and distinct.
 func (c *Client) request(kind Kind, keys []string, opts []coordinator.AcquireOption) Record {
 	r := Record{Kind: kind, Keys: keys, Process: c.process}
-	var try bool
-	r.Access, r.TTL, r.MinHold, r.LockDelay, try = c.options().ResolveOptions(keys, opts)
-	if try {
-		r.Kind = Try
-	}
+	r.Access, r.TTL, r.MinHold, r.LockDelay = c.options().ResolveOptions(keys, opts)
 	if !slices.ContainsFunc(r.Access, func(a coordinator.Access) bool { return a.Mode != coordinator.ModeExclusive }) {
 		r.Access = nil
 	}

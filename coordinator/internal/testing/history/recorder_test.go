@@ -61,9 +61,9 @@ func TestRecorder_DistinguishesTimeoutFromRejection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		recorder := history.NewRecorder()
 		client := recorder.Client(locktest.New(t, 1).Node(1).Coordinator())
-		for _, timeout := range []time.Duration{time.Minute, 0, time.Second} {
-			_, _ = client.Acquire(t.Context(), "key", coordinator.WithWaitTimeout(timeout))
-		}
+		_, _ = client.Acquire(t.Context(), "key")
+		_, _ = client.TryAcquire(t.Context(), "key")
+		_, _ = client.Acquire(t.Context(), "key", coordinator.WithWaitTimeout(time.Second))
 		records := recorder.Records()
 		require.Equal(t, history.Try, records[1].Kind)
 		require.Equal(t, history.Locked, records[1].Outcome)

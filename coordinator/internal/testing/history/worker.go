@@ -157,7 +157,7 @@ func (w *Worker) expectedError(ctx context.Context, r request, err error) bool {
 	case w.isExpectedRejection(err):
 		return e.Outcome != coordinator.OutcomeApplied
 	case errors.Is(err, coordinator.ErrUnavailable): // a blocking call waits through outages
-		return (r.try || r.hasWaitTimeout || ctx.Err() != nil) && e.Outcome != coordinator.OutcomeApplied
+		return (r.try || r.hasWaitTimeout || errors.Is(ctx.Err(), context.DeadlineExceeded)) && e.Outcome != coordinator.OutcomeApplied
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
 		return r.hasWaitTimeout || ctx.Err() != nil
 	}
