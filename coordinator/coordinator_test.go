@@ -19,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/token"
 )
 
 func TestFatalError_EndsAllRequests(t *testing.T) {
@@ -672,4 +673,21 @@ func TestDedup_DoSharesNoLease(t *testing.T) {
 
 func TestNewNonce_DiffersAtOneInstant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { require.NotEqual(t, newNonce(), newNonce()) })
+}
+
+func TestLease_WritesHasOnlyExclusiveKeys(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
+		set, err := c.AcquireAll(t.Context(), []string{key2, "read", key1}, WithSharedKeys("read"))
+		require.NoError(t, err)
+		writes, err := set.Writes()
+		require.NoError(t, err)
+		token1, _ := set.Token(key1)
+		token2, _ := set.Token(key2)
+		require.Equal(t, []token.Write{{Resource: key1, Token: token1}, {Resource: key2, Token: token2}}, writes)
+
+		for _, lease := range []*Lease{nil, mustAcquire(t, c, "read", WithShared()), mustAcquire(t, c, "pool", WithPermits(1, 2))} {
+			_, err := lease.Writes()
+			require.ErrorIs(t, err, token.ErrInvalid)
+		}
+	})
 }

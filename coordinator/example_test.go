@@ -50,7 +50,7 @@ func Example() {
 			return err
 		}
 		defer tx.Rollback()
-		if err := sqlfence.Fence(ctx, tx, sqlfence.PostgreSQL, "report/42", lease.Token()); err != nil {
+		if err := sqlfence.Fence(ctx, tx, sqlfence.PostgreSQL, lease); err != nil {
 			return err
 		}
 		if _, err := tx.ExecContext(ctx, `UPDATE reports SET body = 'done' WHERE id = 42`); err != nil {

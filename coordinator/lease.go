@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"fmt"
 	"runtime"
 	"slices"
 	"time"
@@ -75,6 +76,28 @@ func (l *Lease) Token() token.Token {
 	tok, _ := l.s.token(l.Key())
 	return tok
 }
+
+// Writes implements [token.Lease], so that a guard can take the lease itself. It returns one Write with
+// the key and the token, or [token.ErrInvalid] if the lease is shared or of a semaphore.
+func (l *Lease) Writes() ([]token.Write, error) {
+	if l == nil {
+		return nil, errNilLease
+	}
+	var writes []token.Write
+	for _, key := range l.s.keys {
+		if l.s.modes.access(key).Mode == ModeExclusive {
+			tok, _ := l.s.token(key)
+			writes = append(writes, token.Write{Resource: key, Token: tok})
+		}
+	}
+	if len(writes) == 0 {
+		return nil, fmt.Errorf("%w: the lease on %q has the mode %v, so it cannot fence a write: lock the key exclusively",
+			token.ErrInvalid, formatKeys(l.s.keys), l.s.modes.access(l.Key()).Mode)
+	}
+	return writes, nil
+}
+
+var errNilLease = fmt.Errorf("%w: lease is nil", token.ErrInvalid)
 
 // Context returns a context that is canceled when the lease ends, with
 // [Lease.Err] as its cause. It has the values of the context passed to Acquire,
@@ -192,6 +215,14 @@ func (s *LeaseSet) Keys() []string { return slices.Clone(s.l.s.keys) }
 // Each group has its own token counter, so give each resource the token of the key
 // that protects it.
 func (s *LeaseSet) Token(key string) (token.Token, bool) { return s.l.s.token(key) }
+
+// Writes is like [Lease.Writes] for each exclusive key. It fails if there is none.
+func (s *LeaseSet) Writes() ([]token.Write, error) {
+	if s == nil {
+		return nil, errNilLease
+	}
+	return s.l.Writes()
+}
 
 // Context returns a context that is canceled when the set is released or lost.
 // See [Lease.Context].

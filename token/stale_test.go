@@ -9,8 +9,9 @@ import (
 )
 
 func TestStaleError_Advice(t *testing.T) {
-	near := &token.StaleError{Resource: "r", Given: 4999, Highest: 5000}
-	require.NotContains(t, near.Error(), "palisadectl")
-	far := &token.StaleError{Resource: "r", Given: 9, Highest: 5000}
-	require.Regexp(t, "reset the fence.*`palisadectl tokens raise 5000`", far.Error())
+	for _, given := range []token.Token{9, 4999} {
+		err := &token.StaleError{Resource: "r", Given: given, Highest: 5000}
+		require.ErrorContains(t, err, "only one lock key")
+		require.NotContains(t, err.Error(), "tokens raise")
+	}
 }

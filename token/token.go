@@ -64,7 +64,8 @@ type StaleError struct {
 	Resource string
 	Given    Token // the rejected token
 	// Highest is the resource's fence. It equals Given only if a strict check, such
-	// as [Write.CheckFenceStrict], rejected the second use of a token.
+	// as [Write.CheckFenceStrict], rejected the second use of a token. The first
+	// may have been an attempt of the same write, whose response was lost.
 	Highest Token
 }
 
@@ -73,17 +74,12 @@ func (e *StaleError) Error() string {
 	if e.Given == e.Highest {
 		return fmt.Sprintf("%v: resource %s rejected token %s: already used", ErrStale, clip(e.Resource), e.Given)
 	}
-	text := fmt.Sprintf("%v: resource %s rejected token %s: highest accepted is %s",
-		ErrStale, clip(e.Resource), e.Given, e.Highest)
-	// A guard cannot tell an old lease from a fence that is ahead of the cluster, so the advice is
-	// conditional. The cluster passes a fence that is only a few requests ahead by itself.
-	const smallGap = 1000
-	if e.Highest-e.Given <= smallGap {
-		return text
-	}
-	// The reset comes first, because the fence may be forged and a raise cannot be undone.
-	return fmt.Sprintf("%s (if new leases are rejected too, reset the fence; "+
-		"or if another cluster issued that token, run `palisadectl tokens raise %s`)", text, e.Highest)
+	// A guard cannot tell an old lease from a mistake, so the advice is conditional. The usual mistake is
+	// to lock a key for each customer, and to use one resource name for all. Raising the tokens hides that
+	// only until the next write, and cannot be undone, so the text does not suggest it.
+	return fmt.Sprintf("%v: resource %s rejected token %s: highest accepted is %s "+
+		"(if the lease is still held, check that only one lock key protects this resource, because the tokens of different keys "+
+		"are not comparable; docs/fencing.md lists the other causes)", ErrStale, clip(e.Resource), e.Given, e.Highest)
 }
 
 // Unwrap returns [ErrStale].

@@ -22,13 +22,22 @@ type IdempotencyKey string
 // Write describes a write to a durable guard.
 type Write struct {
 	// Resource names the protected data: 1 to MaxResourceBytes bytes of UTF-8
-	// without zero bytes. It must always be protected by the same lock key.
+	// without zero bytes. Use the lease's key. A name that several keys share, such as
+	// that of a table, makes their holders reject each other.
 	Resource string
 	// Token is the fencing token of the writer's lease.
 	Token Token
 	// IdempotencyKey, if set, deduplicates retries. It is at most
 	// MaxIdempotencyKeyBytes bytes of UTF-8 without zero bytes.
 	IdempotencyKey IdempotencyKey
+}
+
+// A Lease is a lock whose keys name the resources that it protects. *coordinator.Lease and
+// *coordinator.LeaseSet implement it.
+type Lease interface {
+	// Writes returns a Write for each key that is locked exclusively, sorted by key. Its Resource is
+	// the key. If there is none, the error wraps [ErrInvalid].
+	Writes() ([]Write, error)
 }
 
 // Validate returns an error wrapping [ErrInvalid] if a field of w is invalid.

@@ -19,7 +19,7 @@ func _(ctx context.Context, db *sql.DB) {
 
 	tx, err := db.BeginTx(lease.Context(), nil)
 	check(err)
-	check(sqlfence.Fence(ctx, tx, sqlfence.PostgreSQL, "report", lease.Token())) // rejects a stale holder
+	check(sqlfence.Fence(ctx, tx, sqlfence.PostgreSQL, lease)) // rejects a stale holder
 	_, err = tx.ExecContext(ctx, `UPDATE report SET state = 'done'`)
 	check(err)
 	check(tx.Commit())

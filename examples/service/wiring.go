@@ -34,12 +34,12 @@ func coordinate(ctx context.Context, mux *http.ServeMux, l *ledger) error {
 	return c.Run(ctx, func(ctx context.Context, c *coordinator.Coordinator) error {
 		return election.New(c, "service/leader").Run(ctx, l.writer, func(ctx context.Context, lease *coordinator.Lease) error {
 			return l.run(ctx, int64(lease.Token()), func(ctx context.Context, tx pgx.Tx) error {
-				err := pgxfence.Fence(ctx, tx, "ledger", lease.Token())
+				err := pgxfence.Fence(ctx, tx, lease)
 				// A former leader's token is stale as a matter of course. If the current leader's is, the
 				// cluster was rebuilt or two clusters share the table. Do not exit then: each member would
 				// be elected and exit in turn, and the repair, palisadectl tokens raise, needs running members.
 				if errors.Is(err, token.ErrStale) && lease.Held() {
-					err = fmt.Errorf("the fence is ahead of this cluster, which needs an operator: %w", err)
+					err = fmt.Errorf("the fence is ahead of this cluster, which needs an operator; see `palisadectl tokens raise --help`: %w", err)
 				}
 				return handler.RecordStale(err) // for the alert PalisadePersistentStaleWrites
 			})

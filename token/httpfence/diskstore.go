@@ -72,6 +72,9 @@ func OpenDiskStore(dir string) (*DiskStore, error) {
 }
 
 func openDiskStore(dir string, syncDir func(string) error) (*DiskStore, error) {
+	if dir == "" { // probably an unset variable; Abs would return the working directory
+		return nil, fmt.Errorf("%w: the name of the directory is empty", token.ErrInvalid)
+	}
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, err

@@ -54,8 +54,8 @@ type Config struct {
 	// the resource is unlocked, so blocking delays only that request.
 	OnStale func(*token.StaleError)
 	// Logger receives the failures of the store and of Verify, which are hidden from
-	// clients. Like OnStale, it can delay only the failed request. If nil, logging is
-	// disabled.
+	// clients. Like OnStale, it can delay only the failed request. The default is
+	// slog.Default().
 	Logger *slog.Logger
 
 	// MaxRequestBytes limits a request body, which is buffered in memory. The
@@ -101,7 +101,7 @@ func (c Config) withDefaults() Config {
 		c.OnStale = func(*token.StaleError) {}
 	}
 	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
+		c.Logger = slog.Default()
 	}
 	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, DefaultMaxRequestBytes)
 	c.MaxRequests = cmp.Or(c.MaxRequests, DefaultMaxRequests)

@@ -38,9 +38,9 @@ type Transport struct {
 	Base http.RoundTripper
 	// Lease supplies the token. Required.
 	Lease Lease
-	// Shared must be set if Lease holds the resource's key in shared mode. The guard
-	// then checks reads without raising the fence, and rejects writes. Without it, a
-	// read makes the tokens of earlier concurrent readers stale.
+	// Shared says that Lease is not exclusive. The guard then checks reads without raising
+	// the fence, and rejects writes. Otherwise a read makes the tokens of earlier concurrent
+	// readers stale. A [token.Lease], such as a *coordinator.Lease, says so itself.
 	Shared bool
 }
 
@@ -108,10 +108,19 @@ func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
 		out.Header = make(http.Header)
 	}
 	out.Header.Set(TokenHeader, fence.String())
-	if t.Shared {
+	if t.shared() {
 		out.Header.Set(SharedHeader, "true")
 	}
 	return out, nil
+}
+
+// shared reports whether the key of the lease can have other holders.
+func (t *Transport) shared() bool {
+	if lease, ok := t.Lease.(token.Lease); ok && !t.Shared {
+		_, err := lease.Writes()
+		return err != nil
+	}
+	return t.Shared
 }
 
 // sameOrigin rejects a redirect away from the origin of the first request.

@@ -220,7 +220,8 @@ func raise(cur state, w token.Write) *pointer {
 
 // Update is the result of the change function passed to [Guard.Do].
 type Update struct {
-	// Body is the new content, at most MaxObjectBytes long.
+	// Body is the new content, at most MaxObjectBytes long. To erase existing content, use an empty
+	// slice. A nil one then fails with [token.ErrInvalid], because a zero Update looks like no change.
 	Body []byte
 	// Value is returned in the receipt. It is at most MaxValueBytes long.
 	Value []byte
@@ -308,6 +309,9 @@ func (g *Guard) prepare(
 	update, err := change(ctx, old)
 	if err != nil {
 		return nil, nil, err
+	}
+	if update.Body == nil && len(old) > 0 {
+		return nil, nil, fmt.Errorf("%w: Update.Body is nil: return the old content to keep it, or []byte{} to erase it", token.ErrInvalid)
 	}
 	if len(update.Body) > MaxObjectBytes {
 		return nil, nil, fmt.Errorf("%w: content of %d bytes exceeds the limit of %d",

@@ -3,12 +3,12 @@
 //
 // Call [Migrate] at startup, and [Fence] at the start of each transaction:
 //
-//	if err := sqlfence.Fence(ctx, tx, sqlfence.PostgreSQL, "account/ada", lease.Token()); err != nil {
+//	if err := sqlfence.Fence(ctx, tx, sqlfence.PostgreSQL, lease); err != nil {
 //		return err // tx has been rolled back
 //	}
 //
-// A resource is an application-chosen name for the rows that one lock key
-// protects. For a native pgx transaction, use the nested module pgxfence. To
+// Each lock key has its own fence, so write a row only under
+// one key. For a native pgx transaction, use the nested module pgxfence. To
 // protect a single row without extra tables, see [RequireRowsAffected] and
 // [UpdateMySQL].
 //

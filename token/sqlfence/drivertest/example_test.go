@@ -38,7 +38,7 @@ func openExample(ctx context.Context) (db *sql.DB, closeAll func()) {
 	}
 }
 
-// Fence protects a transaction that the application manages.
+// FenceToken protects a transaction that the application manages. The holder of the lease itself calls Fence.
 func Example_fence() {
 	ctx := context.Background() // use lease.Context() in a real program
 	db, closeAll := openExample(ctx)
@@ -53,7 +53,7 @@ func Example_fence() {
 			return err
 		}
 		defer tx.Rollback()
-		if err := sqlfence.Fence(ctx, tx, sqlfence.SQLite, "account/ada", fence); err != nil {
+		if err := sqlfence.FenceToken(ctx, tx, sqlfence.SQLite, "account/ada", fence); err != nil {
 			return err
 		}
 		if _, err := tx.ExecContext(ctx, `UPDATE account SET cents = cents - 100 WHERE id = 'ada'`); err != nil {
@@ -93,7 +93,7 @@ func Example_gorm() {
 
 	set := func(cents int, fence token.Token) error {
 		return db.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
-			if err := sqlfence.Fence(ctx, sqlTx(tx), sqlfence.SQLite, "account/ada", fence); err != nil {
+			if err := sqlfence.FenceToken(ctx, sqlTx(tx), sqlfence.SQLite, "account/ada", fence); err != nil {
 				return err
 			}
 			return tx.Table("account").Where("id = ?", "ada").Update("cents", cents).Error

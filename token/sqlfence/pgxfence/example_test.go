@@ -14,8 +14,10 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence/pgxfence"
 )
 
+var lease token.Lease // from Coordinator.Acquire or Do
+
 func ExampleFence() {
-	ctx, fence := context.Background(), token.Token(34) // use lease.Context() and lease.Token()
+	ctx := context.Background() // use lease.Context() in a real program
 	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
 	if err != nil {
 		log.Fatal(err)
@@ -28,7 +30,7 @@ func ExampleFence() {
 	}
 
 	err = pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
-		if err := pgxfence.Fence(ctx, tx, "account/ada", fence); err != nil {
+		if err := pgxfence.Fence(ctx, tx, lease); err != nil {
 			return err
 		}
 		_, err := tx.Exec(ctx, `UPDATE account SET cents = cents - 100 WHERE id = 'ada'`)

@@ -16,7 +16,7 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// Fence checks t against the fence of resource and raises the fence inside tx. It
+// Fence checks the token of lease against the fence of its key, and raises that fence inside tx. It
 // blocks and fails like [sqlfence.Fence]; use sqlfence.PostgreSQL.Retryable to
 // recognize conflicts. Create the tables with [sqlfence.Migrate] or
 // [sqlfence.Schema].
@@ -28,11 +28,11 @@ import (
 //
 // Rolling back a nested transaction undoes a successful Fence in it, so prefer to
 // fence the outermost transaction.
-func Fence(ctx context.Context, tx pgx.Tx, resource string, t token.Token) error {
+func Fence(ctx context.Context, tx pgx.Tx, lease token.Lease) error {
 	if tx == nil {
 		return fmt.Errorf("%w: tx is nil", token.ErrInvalid)
 	}
-	err := checkAndRaise(ctx, tx, token.Write{Resource: resource, Token: t})
+	err := guard.EachWrite(lease, func(w token.Write) error { return checkAndRaise(ctx, tx, w) })
 	if err != nil {
 		abort(ctx, tx)
 	}
@@ -40,6 +40,11 @@ func Fence(ctx context.Context, tx pgx.Tx, resource string, t token.Token) error
 		err = fmt.Errorf("%w: %w", sqlfence.ErrTxDone, err)
 	}
 	return guard.WithContextError(ctx, guard.WithMigrateHint(err))
+}
+
+// FenceToken is like [Fence] for a caller that has only a token; see [sqlfence.FenceToken].
+func FenceToken(ctx context.Context, tx pgx.Tx, key string, t token.Token) error {
+	return Fence(ctx, tx, guard.OneWrite{Resource: key, Token: t})
 }
 
 func checkAndRaise(ctx context.Context, tx pgx.Tx, w token.Write) error {
