@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 
 	"github.com/go-co-op/gocron/v2"
@@ -46,7 +47,8 @@ var _ gocron.Elector = (*Elector)(nil)
 // that starts immediately is not skipped by every scheduler. ctx limits only that wait. The caller
 // must eventually call Shutdown.
 //
-// The options and errors are those of [election.New] and [election.Election.Run].
+// The options and errors are those of [election.New] and [election.Election.Run]. An error that ends the
+// campaign later, such as that of a wait timeout, is logged to [slog.Default].
 func NewElector(ctx context.Context, c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOption) (*Elector, error) {
 	if ctx == nil || c == nil {
 		return nil, fmt.Errorf("gocronlock: %w: context or coordinator is nil", coordinator.ErrInvalid)
@@ -72,6 +74,10 @@ func NewElector(ctx context.Context, c *coordinator.Coordinator, key string, opt
 			e.tasks.Wait()
 			return nil
 		})
+		// gocron takes every error of IsLeader to mean that another process leads.
+		if waiting.Err() != nil && running.Err() == nil && !errors.Is(e.err, coordinator.ErrClosed) {
+			slog.Error("gocronlock: the campaign has ended, so this process will run no jobs", "key", key, "cause", e.err)
+		}
 		endWait(e.err)
 	}()
 

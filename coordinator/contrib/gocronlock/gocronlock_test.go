@@ -29,6 +29,8 @@ func TestNew_RejectsInvalidArguments(t *testing.T) {
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
 	_, err = gocronlock.NewLocker(c, "cron/", 60)
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
+	_, err = gocronlock.NewLocker(c, "cron/", time.Hour, coordinator.WithTTL(5*time.Minute))
+	require.ErrorIs(t, err, coordinator.ErrInvalid)
 	_, err = gocronlock.NewElector(t.Context(), c, "leader", coordinator.WithShared())
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
 }

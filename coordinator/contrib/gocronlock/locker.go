@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"sync"
 	"time"
@@ -58,9 +59,10 @@ var _ gocron.Locker = (*Locker)(nil)
 //
 // The options apply to every run. For example, [coordinator.WithTTL] determines how long ticks
 // are skipped after a process crashes during a run. WithMinHold is overridden. WithShared,
-// WithSharedKeys, WithPermits and WithRequestID make Lock fail.
+// WithSharedKeys, WithPermits and WithRequestID are invalid.
 //
-// NewLocker returns [coordinator.ErrInvalid] if prefix is empty or interval is below 10 ms.
+// NewLocker returns [coordinator.ErrInvalid] if prefix is empty, interval is below 10 ms or an option is invalid.
+// A client knows the cluster's limits only once it has connected.
 func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration, opts ...coordinator.AcquireOption) (*Locker, error) {
 	switch {
 	case c == nil || prefix == "":
@@ -69,10 +71,17 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 		return nil, fmt.Errorf("gocronlock: %w: interval is %v: must be at least 10ms", coordinator.ErrInvalid, interval)
 	}
 	hold := min(interval/2, longestHold)
+	opts = append(slices.Clone(opts), coordinator.WithSingleHolder(), coordinator.WithMinHold(hold))
+	// With a canceled context, TryAcquire only validates its arguments.
+	canceled, cancel := context.WithCancel(context.Background())
+	cancel()
+	if _, err := c.TryAcquire(canceled, prefix, opts...); errors.Is(err, coordinator.ErrInvalid) {
+		return nil, fmt.Errorf("gocronlock: %w", err)
+	}
 	return &Locker{
 		c:      c,
 		prefix: prefix,
-		opts:   append(slices.Clone(opts), coordinator.WithSingleHolder(), coordinator.WithMinHold(hold)),
+		opts:   opts,
 		// A later grant could follow the end of another scheduler's hold for the same tick.
 		timeout: hold * 3 / 4,
 		runs:    map[string]*coordinator.Lease{},
@@ -84,7 +93,7 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 //
 // During an outage, Lock retries for three quarters of the hold described in [NewLocker]. It
 // otherwise fails like [coordinator.Coordinator.TryAcquire]. gocron does not log these errors,
-// so report all but ErrLocked from a [gocron.AfterLockError] listener.
+// so Lock logs all but ErrLocked and a cancellation to [slog.Default].
 func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 	// A run that has lost its lease also excludes the next, or Lease would give it the new token.
 	l.mu.Lock()
@@ -98,6 +107,9 @@ func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 	}
 
 	lease, err := l.acquire(ctx, l.prefix+name)
+	if err != nil && ctx.Err() == nil && !errors.Is(err, coordinator.ErrLocked) {
+		slog.Warn("gocronlock: skipping a tick", "job", name, "cause", err)
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err != nil {

@@ -32,22 +32,21 @@ func Example() {
 		stop()
 	}
 
-	lock := kubelock.New(c, "billing/controller", podName)
-	leaderelection.RunOrDie(ctx, leaderelection.LeaderElectionConfig{
-		Lock:          lock,
-		LeaseDuration: 15 * time.Second,
+	lock, err := kubelock.New(ctx, c, "billing/controller", podName, 15*time.Second) // the LeaseDuration
+	if err != nil {
+		log.Fatal(err)
+	}
+	err = lock.Run(ctx, leaderelection.LeaderElectionConfig{
 		RenewDeadline: 10 * time.Second,
 		RetryPeriod:   2 * time.Second,
 		Callbacks: leaderelection.LeaderCallbacks{
-			OnStartedLeading: func(ctx context.Context) {
-				lease := lock.Lease()
-				ctx, cancel := lease.Bind(ctx)
-				defer cancel()
-				work(ctx, lease.Token())
-			},
+			OnStartedLeading: func(ctx context.Context) { work(ctx, lock.Lease().Token()) },
 			OnStoppedLeading: func() { fmt.Println("stopped") },
 		},
 	})
+	if err != nil {
+		log.Print(err)
+	}
 	// Output:
 	// leading
 	// stopped

@@ -7,7 +7,7 @@
 // sleeps for RetryPeriod and then retries for RenewDeadline. Each update therefore reserves the key
 // for longer than that: 2 × (LeaseDuration + 1s), with LeaseDuration rounded down to seconds. This
 // covers all timings that client-go accepts. The lease's TTL is 1.25 times the reservation, and the
-// cluster and the client's policy must allow it.
+// cluster and the client's policy must allow it. The default MaxTTL allows a LeaseDuration of up to 23s.
 //
 // With the usual 15s, 10s and 2s, the reservation is 32s and the TTL is 40s. A partitioned leader
 // stops 12s after its last update, which leaves 20s for its work to end.
@@ -21,12 +21,15 @@
 package kubelock
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"sync/atomic"
 	"time"
 
+	"k8s.io/client-go/tools/leaderelection"
 	"k8s.io/client-go/tools/leaderelection/resourcelock"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -36,11 +39,12 @@ import (
 // Lease may be called from any goroutine.
 //
 // ReleaseOnCancel does not free the key, because the elector acts on it before its work has stopped.
-// Call [Lock.Release] instead. Otherwise the key is released when its reservation ends.
+// Use [Lock.Run], or call [Lock.Release]. Otherwise the key is released when its reservation ends.
 type Lock struct {
-	c        *coordinator.Coordinator
-	key      string
-	identity string
+	c             *coordinator.Coordinator
+	key           string
+	identity      string
+	leaseDuration time.Duration
 
 	term    atomic.Pointer[term] // the latest, which may have ended; nil before the first
 	leading atomic.Bool          // from a successful update until the elector stops
@@ -59,14 +63,91 @@ type term struct {
 
 func (t *term) held() bool { return t != nil && t.lease.Held() }
 
-var errNoCoordinator = fmt.Errorf("kubelock: %w: coordinator is nil", coordinator.ErrInvalid)
-
-// New returns a Lock for key. It does no I/O. Keep c open until the elector and its work have stopped.
+// New returns a Lock for key. Keep c open until the elector and its work have stopped.
 //
 // identity is 1 to 1,024 bytes, such as the name of the pod. It becomes the lease's metadata.
-// Candidates with equal identities still exclude each other.
-func New(c *coordinator.Coordinator, key, identity string) *Lock {
-	return &Lock{c: c, key: key, identity: identity}
+// Candidates with equal identities still exclude each other. leaseDuration is the LeaseDuration of the elector.
+//
+// An elector retries every error for good. So New tries the key once, and returns [coordinator.ErrInvalid] or
+// [coordinator.ErrPermissionDenied] if no election could succeed. It blocks like [coordinator.Coordinator.TryAcquire].
+// An outage is no error, because the cluster may need this process; a client then skips the check.
+func New(ctx context.Context, c *coordinator.Coordinator, key, identity string, leaseDuration time.Duration) (*Lock, error) {
+	if c == nil || identity == "" || leaseDuration <= 0 {
+		return nil, fmt.Errorf("kubelock: %w: a coordinator, an identity and a positive LeaseDuration are required", coordinator.ErrInvalid)
+	}
+	l := &Lock{c: c, key: key, identity: identity, leaseDuration: leaseDuration}
+	lease, err := l.acquire(ctx, leaseDuration)
+	switch {
+	case err == nil:
+		_ = lease.Release(ctx) // an unconfirmed release continues in the background
+	case errors.Is(err, coordinator.ErrLocked), errors.Is(err, coordinator.ErrUnavailable), errors.Is(err, coordinator.ErrQueueFull):
+	default:
+		return nil, err
+	}
+	return l, nil
+}
+
+// reservationFor returns how long an update reserves the key. An elector's record has only LeaseDuration, rounded
+// down. NewLeaderElector checks that RetryPeriod and RenewDeadline are each shorter than LeaseDuration.
+func reservationFor(leaseDuration time.Duration) time.Duration {
+	return 2 * (leaseDuration.Truncate(time.Second) + time.Second)
+}
+
+func (l *Lock) acquire(ctx context.Context, leaseDuration time.Duration) (*coordinator.Lease, error) {
+	reservation := reservationFor(leaseDuration)
+	ttl := reservation + reservation/4 // a renewal provides 0.9 × TTL, minus the time that it takes
+	lease, err := l.c.TryAcquire(ctx, l.key, coordinator.WithTTL(ttl), coordinator.WithMetadata(l.identity))
+	if errors.Is(err, coordinator.ErrInvalid) || errors.Is(err, coordinator.ErrPermissionDenied) {
+		return nil, fmt.Errorf("kubelock: %w; a LeaseDuration of %v needs a TTL of %v, so if that is too long, "+
+			"lower LeaseDuration (to 23s for a limit of 1m) or raise the limit", err, leaseDuration, ttl)
+	}
+	return lease, err
+}
+
+// Run is like [leaderelection.RunOrDie], but frees the key as soon as the work has stopped. It sets config.Lock,
+// and config.LeaseDuration if that is zero. The context of OnStartedLeading is also canceled if the lease is lost.
+// The work must have ended when OnStartedLeading returns, because Run waits only for that.
+//
+// Run blocks until ctx is done, and then returns nil. It returns [coordinator.ErrLeaseLost] if the leadership ends
+// earlier, and [coordinator.ErrInvalid] if config is invalid.
+func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConfig) error {
+	config.Lock = l
+	config.LeaseDuration = cmp.Or(config.LeaseDuration, l.leaseDuration)
+	work := config.Callbacks.OnStartedLeading
+	if work == nil || config.LeaseDuration != l.leaseDuration {
+		return fmt.Errorf("kubelock: %w: OnStartedLeading is required, and LeaseDuration must be %v, as for New", coordinator.ErrInvalid, l.leaseDuration)
+	}
+	// The elector calls OnStartedLeading on a new goroutine, which may start only after the elector has
+	// stopped. So the work holds this lock, and Run takes it for good before it frees the key.
+	working := make(chan struct{}, 1)
+	config.Callbacks.OnStartedLeading = func(ctx context.Context) {
+		select {
+		case working <- struct{}{}:
+			defer func() { <-working }()
+		default:
+			return
+		}
+		ctx, cancel := l.Lease().Bind(ctx)
+		defer cancel()
+		work(ctx)
+	}
+	elector, err := leaderelection.NewLeaderElector(config)
+	if err != nil {
+		return fmt.Errorf("kubelock: %w: %w", coordinator.ErrInvalid, err)
+	}
+	if config.WatchDog != nil {
+		config.WatchDog.SetLeaderElection(elector)
+	}
+	elector.Run(ctx)
+	working <- struct{}{}
+
+	releasing, cancel := context.WithTimeout(context.WithoutCancel(ctx), config.RetryPeriod)
+	defer cancel()
+	_ = l.Release(releasing) // a lost lease needs no release, and an unconfirmed one continues in the background
+	if ctx.Err() != nil {
+		return nil
+	}
+	return fmt.Errorf("kubelock: %w: the elector could not renew its leadership", coordinator.ErrLeaseLost)
 }
 
 // Lease returns the latest lease, which may have ended, or nil if there has been none. It does not
@@ -107,8 +188,6 @@ func (l *Lock) Get(ctx context.Context) (*resourcelock.LeaderElectionRecord, []b
 // calls Get before it cancels its work. In a partition, a query would delay that beyond the reservation.
 func (l *Lock) holder(ctx context.Context) (string, error) {
 	switch {
-	case l.c == nil:
-		return "", errNoCoordinator
 	case l.term.Load().held():
 		return l.identity, nil
 	case l.leading.Load():
@@ -134,24 +213,19 @@ func (l *Lock) Create(ctx context.Context, record resourcelock.LeaderElectionRec
 // [coordinator.Coordinator.TryAcquire] and [coordinator.Lease.EnsureRemaining]. It ignores a record
 // without a holder, which is the result of ReleaseOnCancel.
 func (l *Lock) Update(ctx context.Context, record resourcelock.LeaderElectionRecord) error {
-	if l.c == nil {
-		return errNoCoordinator
-	}
 	if record.HolderIdentity == "" {
 		return nil
 	}
-	// The record has only LeaseDuration, rounded down. NewLeaderElector checks that RetryPeriod
-	// and RenewDeadline are each shorter than LeaseDuration.
-	reservation := 2 * time.Duration(record.LeaseDurationSeconds+1) * time.Second
+	leaseDuration := time.Duration(record.LeaseDurationSeconds) * time.Second
+	reservation := reservationFor(leaseDuration)
 
 	// A leader never replaces its lease. Suppose that A pauses, and B leads and resigns. If A then
 	// acquired the key again, its work would continue with an old token, unaware of B's changes.
 	t := l.term.Load()
 	if !t.held() && !l.leading.Load() {
-		ttl := reservation + reservation/4 // a renewal provides 0.9 × TTL, minus the time that it takes
-		lease, err := l.c.TryAcquire(ctx, l.key, coordinator.WithTTL(ttl), coordinator.WithMetadata(l.identity))
+		lease, err := l.acquire(ctx, leaseDuration)
 		if err != nil {
-			return fmt.Errorf("kubelock: acquiring with a TTL of %v, derived from LeaseDuration: %w", ttl, err)
+			return err
 		}
 		t = &term{lease: lease, expiry: time.AfterFunc(reservation, func() { _ = lease.ReleaseAsync() })}
 		l.term.Store(t)

@@ -2,6 +2,7 @@ package kubelock_test
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -12,6 +13,7 @@ import (
 	"k8s.io/client-go/tools/leaderelection"
 	"k8s.io/client-go/tools/leaderelection/resourcelock"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/contrib/kubelock"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -75,8 +77,8 @@ func (c *candidate) run(t *testing.T, other *candidate) {
 func elect(t *testing.T) (c *locktest.Cluster, a, b *candidate) {
 	c = locktest.New(t, 3)
 	require.NoError(t, c.MoveLeader(t.Context(), key, 3))
-	a = &candidate{Lock: kubelock.New(c.Node(1).Coordinator(), key, "pod"), afterUpdate: make(chan func())}
-	b = &candidate{Lock: kubelock.New(c.Node(2).Coordinator(), key, "pod")}
+	a = &candidate{Lock: newLock(t, c.Node(1), leaseDuration), afterUpdate: make(chan func())}
+	b = &candidate{Lock: newLock(t, c.Node(2), leaseDuration)}
 	a.run(t, b)
 	b.run(t, a)
 	require.True(t, a.leads.Load())
@@ -153,5 +155,54 @@ func TestLock_LongPauseEndsTerm(t *testing.T) {
 
 		a.run(t, b)
 		require.Greater(t, a.Lease().Token(), b.Lease().Token())
+	})
+}
+
+func newLock(t *testing.T, n *locktest.Node, leaseDuration time.Duration) *kubelock.Lock {
+	lock, err := kubelock.New(t.Context(), n.Coordinator(), key, "pod", leaseDuration)
+	require.NoError(t, err)
+	return lock
+}
+
+func TestNew_RejectsLeaseDurationBeyondMaxTTL(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := locktest.New(t, 1)
+		for _, n := range []*locktest.Node{c.Node(1), c.AddClient()} {
+			_, err := kubelock.New(t.Context(), n.Coordinator(), key, "pod", 35*time.Second)
+			require.ErrorIs(t, err, coordinator.ErrInvalid)
+			require.ErrorContains(t, err, "lower LeaseDuration (to 23s")
+			newLock(t, n, 23*time.Second)
+		}
+	})
+}
+
+func TestRun_FreesKeyWhenWorkHasStopped(t *testing.T) {
+	const windDown = 10 * time.Second
+	synctest.Test(t, func(t *testing.T) {
+		c := locktest.New(t, 3)
+		elected := make(chan context.CancelFunc)
+		var running sync.WaitGroup
+		for _, n := range c.Nodes()[:2] {
+			lock := newLock(t, n, 15*time.Second)
+			ctx, stop := context.WithCancel(t.Context())
+			work := func(ctx context.Context) {
+				elected <- stop
+				<-ctx.Done()
+				time.Sleep(windDown)
+			}
+			running.Go(func() {
+				assert.NoError(t, lock.Run(ctx, leaderelection.LeaderElectionConfig{
+					RenewDeadline: 10 * time.Second, RetryPeriod: 2 * time.Second,
+					Callbacks: leaderelection.LeaderCallbacks{OnStartedLeading: work, OnStoppedLeading: func() {}},
+				}))
+			})
+		}
+		stopFirst := <-elected
+		stopFirst()
+		stopped := time.Now().Add(windDown)
+		stopSecond := <-elected
+		assert.WithinRange(t, time.Now(), stopped, stopped.Add(5*time.Second))
+		stopSecond()
+		running.Wait()
 	})
 }
