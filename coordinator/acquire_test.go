@@ -17,7 +17,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
-	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
@@ -106,7 +105,7 @@ func TestAcquire_WaitTimeoutDoesNotBoundLease(t *testing.T) {
 func TestAcquire_ContextErrors(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		c, n := r.setup(t, 3, oneGroup)
-		wait := coordinator.WithWaitTimeout(2 * locktest.ElectionTimeout)
+		wait := coordinator.WithWaitTimeout(2 * harness.ElectionTimeout)
 		holder := c.Node(2).Acquire(t, "key", coordinator.WithMetadata("a secret"))
 		id := coordinator.WithRequestID("id")
 		// A client's requests make it switch to the leader. If the switch overlaps a
@@ -386,12 +385,12 @@ func TestAcquire_NoQuorum(t *testing.T) {
 				err := call()
 				assert.ErrorIs(t, err, coordinator.ErrUnavailable, name)
 				assert.NotErrorIs(t, err, context.DeadlineExceeded, name)
-				assert.GreaterOrEqual(t, time.Since(start), 3*locktest.ElectionTimeout, name)
+				assert.GreaterOrEqual(t, time.Since(start), 3*harness.ElectionTimeout, name)
 			})
 		}
 		wg.Wait()
 		step(t, "WaitReady names the group", func() {
-			short, cancel := context.WithTimeout(context.Background(), locktest.ElectionTimeout)
+			short, cancel := context.WithTimeout(context.Background(), harness.ElectionTimeout)
 			defer cancel()
 			err := co.WaitReady(short)
 			require.ErrorIs(t, err, coordinator.ErrUnavailable)

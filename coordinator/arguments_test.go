@@ -15,7 +15,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
-	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/token"
 )
@@ -24,7 +23,7 @@ func TestArguments_BoundaryValues(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		_, n := r.setup(t, 1)
 		co := n.Coordinator()
-		const minTTL = locktest.MinTTL
+		const minTTL = harness.MinTTL
 		data := "\x00\xff\xc3(\n" + strings.Repeat("é", 600)
 		zeroFirst := data[:1024]
 		for name, opt := range map[string]coordinator.AcquireOption{
@@ -89,7 +88,7 @@ func TestArguments_Invalid(t *testing.T) {
 		var err error
 		b.set, err = b.co.AcquireAll(b.ctx, []string{c.KeyIn(1, "set"), c.KeyIn(2, "set"), c.KeyIn(3, "set")})
 		require.NoError(t, err)
-		time.Sleep(locktest.ElectionTimeout) // until the parts of the set are confirmed
+		time.Sleep(harness.ElectionTimeout) // until the parts of the set are confirmed
 		before := dumpGroups(t, c, n)
 		status := b.co.Status()
 
@@ -101,7 +100,7 @@ func TestArguments_Invalid(t *testing.T) {
 
 		require.Equal(t, before, dumpGroups(t, c, n))
 		now := b.co.Status()
-		require.Equal(t, status.Batches+locktest.Groups, now.Batches) // from dumpGroups
+		require.Equal(t, status.Batches+harness.Groups, now.Batches) // from dumpGroups
 		require.Equal(t, status.Requests, now.Requests)
 		for _, lease := range []harness.Handle{b.lease, b.named, b.set} {
 			require.True(t, lease.Held())
@@ -323,11 +322,11 @@ var batchFields = regexp.MustCompile(` (applied|last|used|nonce|wall)=\d+`)
 // commits one batch per group to flush anything n has proposed.
 func dumpGroups(t *testing.T, c *harness.Cluster, n *harness.Node) (dumps []string) {
 	t.Helper()
-	for group := 1; group <= locktest.Groups; group++ {
+	for group := 1; group <= harness.Groups; group++ {
 		n.LookupRequest(t, c.KeyIn(group, "round trip"), "unused")
 	}
 	require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
-	for group := 1; group <= locktest.Groups; group++ {
+	for group := 1; group <= harness.Groups; group++ {
 		for _, dump := range c.Dumps(group) {
 			dumps = append(dumps, batchFields.ReplaceAllString(dump.Text, ""))
 		}

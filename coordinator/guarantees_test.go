@@ -147,7 +147,7 @@ func TestGuarantee_LocalLossDetection(t *testing.T) {
 			c.Node(2).Clock().SetRate(1.05)
 			c.Node(3).Clock().SetRate(1.05)
 			require.NoError(t, c.MoveLeader(harness.Context(t), "drift", 2))
-			lease := n.Acquire(t, "drift", coordinator.WithTTL(locktest.MinTTL))
+			lease := n.Acquire(t, "drift", coordinator.WithTTL(harness.MinTTL))
 			next := c.Node(2).StartAcquire(t, "drift")
 			expiries := c.Stats().ExpiriesProposed
 			c.Isolate(n.ID())
@@ -201,7 +201,7 @@ func TestGuarantee_LeaseSurvivesFailover(t *testing.T) {
 			require.NoError(t, lease.EnsureRemaining(ctx, ttl*85/100))
 			changes := c.Stats().LeaderChanges
 			c.Node(leader).Kill()
-			isolateFor(c, c.Node(5-leader), ttl/2-4*locktest.ElectionTimeout) // delays the election
+			isolateFor(c, c.Node(5-leader), ttl/2-4*harness.ElectionTimeout) // delays the election
 			time.Sleep(ttl)
 			require.Greater(t, c.Stats().LeaderChanges, changes)
 			harness.RequireHeld(t, lease)
@@ -397,7 +397,7 @@ func TestGuarantee_AccurateOutcomes(t *testing.T) {
 
 		harness.Release(t, n.Acquire(t, "free")) // without a session, a client would not send the request
 		c.Isolate(n.ID())
-		_, err = node.Acquire(ctx, "free", coordinator.WithWaitTimeout(locktest.ElectionTimeout))
+		_, err = node.Acquire(ctx, "free", coordinator.WithWaitTimeout(harness.ElectionTimeout))
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
@@ -507,7 +507,7 @@ func TestGuarantees_RealTime(t *testing.T) {
 	})
 	t.Run("G4 replicated expiry, G6 bounded expiry", func(t *testing.T) {
 		crashing := c.AddClient()
-		dead := crashing.Acquire(t, "crash", coordinator.WithTTL(locktest.MinTTL))
+		dead := crashing.Acquire(t, "crash", coordinator.WithTTL(harness.MinTTL))
 		crashing.Kill()
 		next := second.Acquire(t, "crash")
 		require.Greater(t, next.Token(), dead.Token())
@@ -526,7 +526,7 @@ func TestGuarantees_RealTime(t *testing.T) {
 		harness.Release(t, lease)
 	})
 	t.Run("G3 local loss detection", func(t *testing.T) {
-		lease := first.Acquire(t, "alone", coordinator.WithTTL(locktest.MinTTL))
+		lease := first.Acquire(t, "alone", coordinator.WithTTL(harness.MinTTL))
 		second.Kill()
 		c.Node(3).Kill()
 		harness.Receive(t, lease.Done())

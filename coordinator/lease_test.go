@@ -12,7 +12,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
-	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -238,7 +237,7 @@ func TestLease_ConcurrentUse(t *testing.T) {
 func TestLease_RenewalsAreBatched(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		c, n := r.setup(t, 3)
-		const count, ttl, quarters = 100, locktest.TTL, 12
+		const count, ttl, quarters = 100, harness.ShortTTL, 12
 		type channels struct{ done, atRisk <-chan struct{} }
 		var unread []channels
 		var leases []*coordinator.Lease
@@ -254,7 +253,7 @@ func TestLease_RenewalsAreBatched(t *testing.T) {
 		time.Sleep(ttl + ttl/8) // a client renews once more when it switches to the leader
 		before := n.Status().Batches
 		time.Sleep(quarters * ttl / 4)
-		require.Equal(t, before+quarters*locktest.Groups, n.Status().Batches)
+		require.Equal(t, before+quarters*harness.Groups, n.Status().Batches)
 		for _, lease := range leases {
 			harness.RequireHeld(t, lease)
 		}

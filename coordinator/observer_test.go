@@ -209,7 +209,7 @@ func TestObserver_Unavailable(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		c, n, rec := r.setupObserved(t, 3, oneGroup)
 		c.Isolate(n.ID())
-		_, err := n.Coordinator().Acquire(harness.Context(t), "key", coordinator.WithWaitTimeout(locktest.ElectionTimeout))
+		_, err := n.Coordinator().Acquire(harness.Context(t), "key", coordinator.WithWaitTimeout(harness.ElectionTimeout))
 		e := waitState(t, rec, "key", coordinator.StateFailed)
 		require.Equal(t, coordinator.ResultUnavailable, e.Result)
 		require.Equal(t, coordinator.StateRequested, e.From)

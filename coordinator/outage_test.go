@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
@@ -23,7 +24,7 @@ type outage struct {
 	rate    float64 // of the subject's clock during the outage
 }
 
-const outageTTL = 12 * locktest.ElectionTimeout
+const outageTTL = 12 * harness.ElectionTimeout
 
 // newOutage returns the smallest cluster in which a client or a member can be isolated.
 func newOutage(t *testing.T, client bool) *outage {
@@ -33,7 +34,7 @@ func newOutage(t *testing.T, client bool) *outage {
 	}
 	c := locktest.New(t, members, locktest.WithConfig(func(_ int, cfg *member.Config) {
 		cfg.Groups = 2
-		cfg.ElectionTimeout = locktest.ElectionTimeout
+		cfg.ElectionTimeout = harness.ElectionTimeout
 	}))
 	o := &outage{cluster: c, peer: c.Node(1).Coordinator()}
 	if client {
@@ -52,7 +53,7 @@ func (o *outage) prepare(t *testing.T, name string, length time.Duration, rate f
 	require.NoError(t, o.subject.WaitReady(t.Context()))
 	require.NoError(t, o.cluster.MoveLeader(t.Context(), o.a, 1))
 	require.NoError(t, o.cluster.MoveLeader(t.Context(), o.b, 1))
-	time.Sleep(locktest.ElectionTimeout) // every process learns of the new leaders
+	time.Sleep(harness.ElectionTimeout) // every process learns of the new leaders
 }
 
 // forEachOutage runs test in virtual time, for a member and a client, and for two
@@ -94,7 +95,7 @@ func (o *outage) wait(ctx context.Context, t *testing.T, keys []string, opts ...
 		_, err := o.subject.Coordinator().AcquireAll(ctx, keys, append(opts, coordinator.WithTTL(outageTTL))...)
 		result <- err
 	}()
-	time.Sleep(locktest.ElectionTimeout / 4)
+	time.Sleep(harness.ElectionTimeout / 4)
 	require.Len(t, o.inspect(t, keys[len(keys)-1]).Waiters, 1)
 	return result
 }

@@ -31,7 +31,7 @@ func TestLease_SurvivesGarbageCollection(t *testing.T) {
 		for deadline := time.Now().Add(time.Hour); !strings.Contains(logs.String(), "key=dropped"); {
 			require.True(t, time.Now().Before(deadline), "leak was not logged")
 			runtime.GC()
-			time.Sleep(locktest.TTL)
+			time.Sleep(harness.ShortTTL)
 		}
 
 		_, err = c.TryAcquire(t.Context(), "dropped")
@@ -69,10 +69,10 @@ func TestLogger_BlockedHandlerDoesNotStallExpiry(t *testing.T) {
 		handler := &blockingHandler{drained: t.Context().Done()}
 		c := harness.New(t, 3, locktest.WithLogger(slog.New(handler)))
 		require.NoError(t, c.MoveLeader(ctx, "key", 1))
-		lease, err := c.Node(2).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(locktest.TTL))
+		lease, err := c.Node(2).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(harness.ShortTTL))
 		require.NoError(t, err)
 
-		time.Sleep(locktest.ElectionTimeout) // the new leader's loop detects a pause only once it is active
+		time.Sleep(harness.ElectionTimeout) // the new leader's loop detects a pause only once it is active
 		handler.full.Store(true)
 		c.Node(1).Clock().Advance(6 * time.Second)
 		require.NoError(t, c.Await(ctx, "a blocked write", handler.blocked.Load))

@@ -9,7 +9,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
-	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -71,7 +70,7 @@ func TestRelease_DerivedContext(t *testing.T) {
 		bound, nested, wrapped := n.Acquire(t, "bound"), n.Acquire(t, "nested"), n.Acquire(t, "wrapped")
 		c.Isolate(n.ID())
 
-		ctx, stop := context.WithTimeout(timed.Context(), locktest.ElectionTimeout)
+		ctx, stop := context.WithTimeout(timed.Context(), harness.ElectionTimeout)
 		defer stop()
 		require.ErrorIs(t, harness.Call(t, func() error { return timed.Release(ctx) }), context.DeadlineExceeded)
 

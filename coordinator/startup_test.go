@@ -216,3 +216,11 @@ func TestLogger_NilSendsWarningsToDefault(t *testing.T) {
 		require.NotContains(t, log.String(), `"level":"INFO"`)
 	})
 }
+
+func TestStarted_FailsWithTTLThatClusterRefuses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client := locktest.New(t, 1).AddClient(func(cfg *coordinator.ClientConfig) { cfg.TTL = 2 * time.Minute })
+		time.Sleep(2 * time.Minute)
+		require.ErrorIs(t, client.Coordinator().Started(), coordinator.ErrInvalid)
+	})
+}

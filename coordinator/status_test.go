@@ -11,7 +11,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
-	"github.com/palisade-go/palisade/coordinator/locktest"
 )
 
 func TestStatus(t *testing.T) {
@@ -47,7 +46,7 @@ func TestStatus(t *testing.T) {
 			c.WaitFor(t, func() bool { return n.GroupStatus("key").Leader == 2 })
 			s := co.Status()
 			require.Equal(t, 2, s.Requests)
-			require.Len(t, s.Groups, locktest.Groups)
+			require.Len(t, s.Groups, harness.Groups)
 			g := s.Groups[c.Group("key")-1]
 			require.Equal(t, c.Group("key"), g.Group)
 			require.NotZero(t, g.Term)
@@ -159,7 +158,7 @@ func TestWaitReady_WipedMemberWithoutQuorum(t *testing.T) {
 		c.Node(2).Kill()
 		n.Wipe()
 		n.Restart()
-		ctx, cancel := context.WithTimeout(t.Context(), 10*locktest.ElectionTimeout)
+		ctx, cancel := context.WithTimeout(t.Context(), 10*harness.ElectionTimeout)
 		defer cancel()
 		err := n.Coordinator().WaitReady(ctx)
 		require.ErrorContains(t, err, "another store")

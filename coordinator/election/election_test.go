@@ -256,7 +256,7 @@ func TestRun_CampaignsAgain(t *testing.T) {
 		second := receive(f, b.terms)
 
 		f.cluster.Isolate(client.ID())
-		time.Sleep(locktest.TTL)
+		time.Sleep(harness.ShortTTL)
 		f.cluster.Heal()
 		require.Error(t, second.ctx.Err())
 		require.Greater(t, receive(f, a.terms).Token(), second.Token())
@@ -279,7 +279,7 @@ func TestRun_Failover(t *testing.T) {
 		require.NoError(t, err)
 
 		f.cluster.Node(3).Kill()
-		time.Sleep(2 * locktest.TTL)
+		time.Sleep(2 * harness.ShortTTL)
 		after, err := f.leader()
 		require.NoError(t, err)
 		require.Equal(t, before, after, "a Raft failover must not end the term")

@@ -94,7 +94,7 @@ func TestClock_ControlsLeaseValidity(t *testing.T) {
 		c := locktest.New(t, 1)
 		lease, err := c.Node(1).Coordinator().Acquire(testContext(t), "key")
 		require.NoError(t, err)
-		c.Node(1).Clock().Advance(locktest.TTL)
+		c.Node(1).Clock().Advance(coordinator.DefaultTTL)
 		require.False(t, lease.Held())
 		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 
@@ -104,7 +104,7 @@ func TestClock_ControlsLeaseValidity(t *testing.T) {
 		require.Same(t, clock, c.Node(1).Clock())
 		lease, err = c.Node(1).Coordinator().Acquire(testContext(t), "key")
 		require.NoError(t, err)
-		clock.Advance(locktest.TTL)
+		clock.Advance(coordinator.DefaultTTL)
 		require.False(t, lease.Held())
 
 		// Wall clock.

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -42,6 +43,7 @@ type Cluster struct {
 	size    int         // the initial number of members
 	changed wait.Signal // wakes Await
 	leaks   *leakDetector
+	pinned  atomic.Bool // MoveLeader has been called
 
 	mu    sync.Mutex
 	nodes []*Node // members and clients, indexed by ID-1
@@ -262,22 +264,22 @@ func (c *Cluster) seeds() (addresses []string) {
 // client receives the next unused node ID, which the network fault methods accept.
 // AddClient fails the test if [coordinator.Connect] fails.
 //
-// The changes apply to every start of the client. They receive a ClientConfig with
-// this package's TTL. Cluster, Seeds, Instance, TLS and Logger are also set.
+// The changes apply to every start of the client. They receive a ClientConfig in which only
+// Cluster, Seeds, Instance, TLS and Logger are set.
+//
+// The client acts as if it had a client certificate for its ClientConfig.Name. It is thus subject to the policy
+// of that name; see member.Config.PolicyFile.
 func (c *Cluster) AddClient(changes ...func(*coordinator.ClientConfig)) *Node {
 	c.t.Helper()
-	n := c.add(&Node{client: true, clientChanges: changes})
+	n := c.add(&Node{client: true, notAdmin: true, clientChanges: changes})
 	n.Restart()
 	return n
 }
 
-// AddClientAs is like AddClient, but the client acts as if it had a client certificate with the given
-// name. It is thus subject to the policy of that name; see member.Config.PolicyFile. The clients of AddClient
-// are administrators.
-func (c *Cluster) AddClientAs(name string, changes ...func(*coordinator.ClientConfig)) *Node {
+// AddAdmin is like AddClient, but the client acts as if it had an admin certificate.
+func (c *Cluster) AddAdmin(changes ...func(*coordinator.ClientConfig)) *Node {
 	c.t.Helper()
-	setName := func(cfg *coordinator.ClientConfig) { cfg.Name = name }
-	n := c.add(&Node{client: true, notAdmin: true, clientChanges: append(slices.Clip(changes), setName)})
+	n := c.add(&Node{client: true, clientChanges: changes})
 	n.Restart()
 	return n
 }
@@ -329,23 +331,6 @@ func (c *Cluster) String() string {
 	return strings.Join(parts, ", ")
 }
 
-// ElectionTimeout is the default Config.ElectionTimeout of a multi-node cluster.
-// In real time, it balances test speed against spurious elections. A cluster
-// that starts with one node uses [member.DefaultSingleNodeElectionTimeout],
-// even after it grows.
-const ElectionTimeout = 400 * time.Millisecond
-
-// TTL is the default Config.TTL. MinTTL is the shortest TTL allowed with the
-// default ElectionTimeout.
-const (
-	TTL    = 10 * ElectionTimeout
-	MinTTL = 4 * ElectionTimeout
-)
-
-// Groups is the default Config.Groups of a Cluster. It differs from member.DefaultGroups, so use
-// hash tags or Cluster.KeyIn if a test depends on which keys share a group.
-const Groups = 3
-
 // Option configures a Cluster.
 type Option func(*options)
 
@@ -370,8 +355,8 @@ func WithSeed(seed int64) Option { return func(o *options) { o.cluster.Seed = se
 // WithConfig calls change before every start of a member. Multiple WithConfig
 // options are applied in order.
 //
-// change receives a Config with this package's ElectionTimeout, TTL and Groups.
-// Dir, Cluster, Seeds, Advertise, Size, TLS and Logger are also set, and MaxTTL is 24 hours.
+// change receives a Config in which only Dir, Cluster, Seeds, Advertise, Size, TLS, Logger and Storage
+// are set. Storage is Persistent. With Ephemeral, New waits for 63 seconds, as a new cluster does in production.
 func WithConfig(change func(node int, cfg *member.Config)) Option {
 	return func(o *options) { o.cluster.Configure = append(o.cluster.Configure, change) }
 }
@@ -381,14 +366,6 @@ func WithConfig(change func(node int, cfg *member.Config)) Option {
 // production interval, which few tests reach.
 func WithSnapshotEntries(n uint64) Option {
 	return withEnv(func(env *hooks.Env) { env.SnapshotEntries = n })
-}
-
-// WithLeaderBalancing makes the nodes give groups with the same replicas one leader, and
-// move leadership away from slow nodes, as in production. By default, leadership changes
-// only on MoveLeader, or when the leader stops, becomes unreachable, runs low on disk
-// space or loses its replica in a membership change.
-func WithLeaderBalancing() Option {
-	return withEnv(func(env *hooks.Env) { env.DisableLeaderBalancing = false })
 }
 
 func withEnv(change func(*hooks.Env)) Option {

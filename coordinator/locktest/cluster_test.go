@@ -103,9 +103,9 @@ func TestCluster_NodeAndString(t *testing.T) {
 func TestCluster_AddNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, ctx := locktest.New(t, 3), testContext(t)
-		operator, key := c.Node(2).Coordinator(), c.KeyIn(locktest.Groups, "key")
+		operator, key := c.Node(2).Coordinator(), c.KeyIn(member.DefaultGroups, "key")
 		// The cluster's group count applies, whatever a joining node is configured with.
-		for _, groups := range []int{1, 2 * locktest.Groups} {
+		for _, groups := range []int{1, 2 * member.DefaultGroups} {
 			c.AddNode(func(cfg *member.Config) { cfg.Groups = groups })
 			require.NoError(t, c.WaitEqualDumps(ctx))
 		}
@@ -114,7 +114,7 @@ func TestCluster_AddNode(t *testing.T) {
 		require.NoError(t, admin.RemoveMember(ctx, operator, 1))
 		require.NoError(t, c.Await(ctx, "the removal", func() bool {
 			require.NoError(t, c.WaitReady(ctx))
-			return c.Node(1).Coordinator().Status().Member.Spare && len(c.Dumps(locktest.Groups)) == 4
+			return c.Node(1).Coordinator().Status().Member.Spare && len(c.Dumps(member.DefaultGroups)) == 4
 		}))
 		require.NoError(t, c.WaitReady(ctx))
 		require.NoError(t, c.MoveLeader(ctx, key, 4))
@@ -134,9 +134,9 @@ func TestOptions(t *testing.T) {
 		})
 		locktest.New(t, 3, capture)
 		for node := 1; node <= 3; node++ {
-			require.Equal(t, locktest.ElectionTimeout, seen[node].ElectionTimeout)
-			require.Equal(t, locktest.TTL, seen[node].TTL)
-			require.Equal(t, locktest.Groups, seen[node].Groups)
+			require.Equal(t, member.DefaultElectionTimeout, seen[node].ElectionTimeout)
+			require.Equal(t, coordinator.DefaultTTL, seen[node].TTL)
+			require.Equal(t, member.DefaultGroups, seen[node].Groups)
 			require.Len(t, seen[node].Seeds, 3)
 		}
 		locktest.New(t, 1, capture)
@@ -184,7 +184,7 @@ func TestWithTCP_RunsCluster(t *testing.T) {
 	ctx := testContext(t)
 	first, err := c.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(waitTimeout))
 	require.NoError(t, err)
-	_, err = c.Node(2).Coordinator().Acquire(ctx, "key", coordinator.WithWaitTimeout(locktest.ElectionTimeout))
+	_, err = c.Node(2).Coordinator().Acquire(ctx, "key", coordinator.WithWaitTimeout(member.DefaultElectionTimeout))
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.NoError(t, first.Release(ctx))
 	c.Node(3).Kill()
@@ -328,4 +328,36 @@ func (r *fakeT) TempDir() string {
 	dir, err := os.MkdirTemp(r.outer.TempDir(), "")
 	require.NoError(r.outer, err)
 	return dir
+}
+
+func TestNew_HasProductionDefaults(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
+			require.Equal(t, member.Config{
+				Dir: cfg.Dir, Storage: cfg.Storage, Cluster: cfg.Cluster, Seeds: cfg.Seeds, Advertise: cfg.Advertise, Size: 1, TLS: cfg.TLS, Logger: cfg.Logger,
+			}, *cfg)
+		}))
+		client := c.AddClient(func(cfg *coordinator.ClientConfig) { require.Zero(t, cfg.TTL) }).Coordinator()
+		for _, ttl := range []time.Duration{time.Second, 5 * time.Minute} {
+			_, err := client.Acquire(t.Context(), "key", coordinator.WithTTL(ttl))
+			require.ErrorIs(t, err, coordinator.ErrInvalid)
+		}
+		lease, err := client.Acquire(t.Context(), "key")
+		require.NoError(t, err)
+		require.ErrorIs(t, client.Revoke(t.Context(), "key", lease.Token(), "test"), coordinator.ErrPermissionDenied)
+		require.NoError(t, c.AddAdmin().Coordinator().Revoke(t.Context(), "key", lease.Token(), "test"))
+	})
+}
+
+func TestMoveLeader_IsNotUndone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := locktest.New(t, 3)
+		for id := 1; id <= 2; id++ {
+			require.NoError(t, c.MoveLeader(t.Context(), c.KeyIn(id, "key"), id))
+		}
+		time.Sleep(2 * time.Minute)
+		for id := 1; id <= 2; id++ {
+			require.Equal(t, id, c.Leader(c.KeyIn(id, "key")))
+		}
+	})
 }

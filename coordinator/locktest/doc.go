@@ -1,5 +1,6 @@
 // Package locktest runs a coordinator cluster inside a test. The nodes use real
-// Raft and real files, and an in-memory network with fault injection.
+// Raft and real files, and an in-memory network with fault injection. Every setting has its
+// production default; use [WithConfig] to apply those of your own program.
 //
 // Start the cluster in a [testing/synctest] bubble. Time is then virtual: it advances
 // only when every goroutine is blocked, and skips to the next timer. A test can wait
@@ -13,7 +14,7 @@
 //			<-job.Started()
 //
 //			cluster.Isolate(1)
-//			time.Sleep(locktest.TTL)
+//			time.Sleep(coordinator.DefaultTTL)
 //			if !job.Stopped() {
 //				t.Error("the job outlived its lease")
 //			}
@@ -38,8 +39,8 @@
 // [coordinator.Connect]. A client is also a [Node]: it has an ID and a clock, and
 // can be stopped, restarted and partitioned. [Cluster.Nodes] and
 // [Cluster.WaitReady] cover only the members. See the example for
-// [Cluster.AddClient]. Such a client is an administrator. To test a policy, use
-// [Cluster.AddClientAs].
+// [Cluster.AddClient]. For a client that may revoke locks or change the membership, use
+// [Cluster.AddAdmin].
 //
 // # Membership
 //
@@ -89,7 +90,7 @@
 //
 // In a bubble the nodes do not sync their files, so a slow disk does not slow a test
 // down. Virtual time costs the CPU time of the heartbeats and renewals that it contains,
-// about 10 ms per second for three members. Sleeping for a minute is cheap, but sleeping
+// a few milliseconds per second for three members. Sleeping for a minute is cheap, but sleeping
 // for a day is not, so scale long minimum holds down.
 //
 // The logs of a cluster in a bubble omit the messages of the Raft library.

@@ -53,13 +53,13 @@ func Example() {
 		stopped := make(chan error, 1)
 		go func() { stopped <- cluster.Node(1).Coordinator().Do(t.Context(), "export", job) }()
 
-		time.Sleep(2 * locktest.TTL)
+		time.Sleep(2 * coordinator.DefaultTTL)
 		if len(stopped) > 0 {
 			t.Fatalf("the job stopped without a fault: %v", <-stopped)
 		}
 
 		cluster.Isolate(1)
-		time.Sleep(locktest.TTL)
+		time.Sleep(coordinator.DefaultTTL)
 		if len(stopped) == 0 {
 			t.Fatal("the job outlived its lease")
 		}
@@ -105,7 +105,7 @@ func ExampleCluster_AddClient() {
 		if _, err := standby.Coordinator().Acquire(t.Context(), "export"); err != nil {
 			t.Fatal(err)
 		}
-		if waited := time.Since(crashed); waited < locktest.TTL || waited > 2*locktest.TTL {
+		if waited := time.Since(crashed); waited < coordinator.DefaultTTL || waited > 2*coordinator.DefaultTTL {
 			t.Errorf("the standby waited %v, want one to two TTLs", waited)
 		}
 	})
@@ -119,7 +119,7 @@ func ExampleClock_Advance() {
 		if err != nil {
 			t.Fatal(err)
 		}
-		node.Clock().Advance(locktest.TTL)
+		node.Clock().Advance(coordinator.DefaultTTL)
 		if lease.Held() {
 			t.Error("the lease survived the suspension")
 		}
@@ -167,7 +167,7 @@ func ExampleCluster_MoveLeader() {
 			if err := cluster.MoveLeader(t.Context(), "export", leader); err != nil {
 				t.Fatal(err)
 			}
-			time.Sleep(locktest.TTL)
+			time.Sleep(coordinator.DefaultTTL)
 		}
 		if err := lease.Err(); err != nil {
 			t.Error(err)

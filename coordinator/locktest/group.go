@@ -11,6 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftnode"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // Group returns the group that owns key. Groups are numbered from 1. It fails the
@@ -103,17 +104,20 @@ func (c *Cluster) WaitLeader(ctx context.Context, key string) (int, error) {
 	return leader, err
 }
 
-// transferRetry is the interval between leadership transfer attempts. It exceeds
-// the election timeout, because a leader with a pending transfer ignores new
-// requests for that long.
-const transferRetry = ElectionTimeout + ElectionTimeout/4
+// transferRetry is the interval between leadership transfer attempts. A leader with a pending
+// transfer ignores new requests for up to one election timeout.
+const transferRetry = member.DefaultElectionTimeout / 2
 
 // MoveLeader transfers leadership of the key's group to the given node, which must
 // be one of its voters. It retries until that node is the leader, and returns an
 // error if ctx is done first.
+//
+// Members normally give all their groups one leader, which would undo the move. After the first call, they
+// no longer do.
 func (c *Cluster) MoveLeader(ctx context.Context, key string, to int) error {
 	c.t.Helper()
 	c.Node(to)
+	c.pinned.Store(true)
 	group := c.Group(key)
 	for {
 		leader, err := c.WaitLeader(ctx, key)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 func TestCluster_Leader(t *testing.T) {
@@ -26,7 +27,7 @@ func TestCluster_Leader(t *testing.T) {
 		// Move to stopped node.
 		require.NoError(t, c.MoveLeader(ctx, key, 1))
 		c.Node(3).Kill()
-		short, cancel := context.WithTimeout(ctx, locktest.ElectionTimeout)
+		short, cancel := context.WithTimeout(ctx, member.DefaultElectionTimeout)
 		defer cancel()
 		require.ErrorIs(t, c.MoveLeader(short, key, 3), context.DeadlineExceeded)
 		c.Node(3).Restart()
@@ -60,7 +61,7 @@ func TestCluster_Leader(t *testing.T) {
 
 func TestCluster_GroupLookupFailures(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		r := runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1).KeyIn(locktest.Groups+1, "key") })
+		r := runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1).KeyIn(member.DefaultGroups+1, "key") })
 		require.Contains(t, r.text(), "no key belongs to group 4")
 		r = runWithFakeT(t, func(t testing.TB) {
 			c := locktest.New(t, 1)

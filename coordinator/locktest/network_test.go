@@ -8,6 +8,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 func TestCluster_NetworkFaults(t *testing.T) {
@@ -27,7 +28,7 @@ func TestCluster_NetworkFaults(t *testing.T) {
 		require.NotZero(t, c.Traffic(1, 2).Resets)
 		require.Zero(t, c.Traffic(2, 1).Resets)
 		dials := c.Traffic(1, 2).Dials
-		time.Sleep(locktest.ElectionTimeout / 2)
+		time.Sleep(member.DefaultElectionTimeout / 2)
 		require.Equal(t, dials, c.Traffic(1, 2).Dials)
 		c.Heal()
 		awaitEffect("a new connection", 1, 2, func(s locktest.Traffic) uint64 { return s.Dials })

@@ -11,7 +11,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -221,7 +220,7 @@ func (n *Node) start() error {
 
 func (n *Node) newProcess(address string) *testcluster.Process {
 	p := n.machine.NewProcess(address)
-	p.Env.DisableLeaderBalancing = true
+	p.Env.LeadersPinned = n.cluster.pinned.Load
 	p.Env.NotAdmin = n.notAdmin
 	p.Env.OnChange = n.cluster.changed.Broadcast
 	for _, prepare := range n.cluster.opts.Prepare {
@@ -233,7 +232,7 @@ func (n *Node) newProcess(address string) *testcluster.Process {
 func (n *Node) clientConfig() coordinator.ClientConfig {
 	c := n.cluster
 	cfg := coordinator.ClientConfig{
-		Cluster: "locktest", Seeds: c.seeds(), Instance: strconv.Itoa(n.id), TTL: TTL, Logger: c.opts.Logger, TLS: transport.Insecure,
+		Cluster: "locktest", Seeds: c.seeds(), Instance: strconv.Itoa(n.id), Logger: c.opts.Logger, TLS: transport.Insecure,
 	}
 	for _, change := range n.clientChanges {
 		change(&cfg)
@@ -246,15 +245,12 @@ func (n *Node) config() member.Config {
 	c := n.cluster
 	cfg := member.Config{
 		Dir: n.machine.Dir, Storage: member.Persistent, Cluster: "locktest", Seeds: c.seeds(), Size: c.size,
-		ElectionTimeout: ElectionTimeout, TTL: TTL, MaxTTL: protocol.MaxTTL, Groups: Groups, Logger: c.opts.Logger, TLS: transport.Insecure,
+		Logger: c.opts.Logger, TLS: transport.Insecure,
 	}
 	n.mu.Lock()
 	cfg.Advertise = n.assigned
 	changes := n.changes // called without the lock, because they may use n
 	n.mu.Unlock()
-	if c.size == 1 {
-		cfg.ElectionTimeout = member.DefaultSingleNodeElectionTimeout
-	}
 	for _, change := range c.opts.Configure {
 		change(n.id, &cfg)
 	}

@@ -119,7 +119,7 @@ func TestNode_WaitVoter(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, ctx := locktest.New(t, 3), testContext(t)
 		spare := c.AddNode()
-		short, cancel := context.WithTimeout(ctx, locktest.TTL)
+		short, cancel := context.WithTimeout(ctx, coordinator.DefaultTTL)
 		defer cancel()
 		err := spare.WaitVoter(short)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
@@ -148,7 +148,7 @@ func TestNode_Client(t *testing.T) {
 		require.Equal(t, "worker", client.Coordinator().Status().Client)
 
 		c.Isolate(client.ID())
-		_, err := client.Coordinator().Acquire(ctx, "key", coordinator.WithWaitTimeout(locktest.ElectionTimeout/2))
+		_, err := client.Coordinator().Acquire(ctx, "key", coordinator.WithWaitTimeout(member.DefaultElectionTimeout/2))
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
 	})
 }

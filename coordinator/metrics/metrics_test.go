@@ -323,7 +323,7 @@ func TestMetrics_Membership(t *testing.T) {
 			require.NotRegexp(t, "^group_", name, "the node hosts no group")
 		}
 		await(1, map[string]float64{"group_voters 1": 3, "group_spare_voters 1": 0, "membership_pending_steps": 0, "auto_repair_enabled": 0, "auto_repairs_total replace": 0})
-		time.Sleep(4 * max(locktest.ElectionTimeout, time.Second))
+		time.Sleep(4 * max(harness.ElectionTimeout, time.Second))
 		group := c.Group("key")
 		values := await(1, map[string]float64{fmt.Sprintf("replica_stalled %d node-3", group): 1})
 		require.Positive(t, values[fmt.Sprintf("replica_lag_entries %d node-3", group)])

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 )
 
@@ -21,7 +22,7 @@ func TestBackend_LockOutlivesReplica(t *testing.T) {
 		require.NoError(t, err)
 		defer store.db.Close()
 		cluster := locktest.New(t, 1)
-		first := cluster.AddClientAs("tofu")
+		first := cluster.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name = "tofu" })
 		b := &backend{first.Coordinator(), store, time.Minute}
 		send := func(method, url, body string, want int) string {
 			t.Helper()
@@ -34,7 +35,7 @@ func TestBackend_LockOutlivesReplica(t *testing.T) {
 		send("LOCK", "/s", alice, http.StatusOK)
 		require.Empty(t, send("GET", "/s", "", http.StatusOK))
 		first.Kill()
-		b.locks = cluster.AddClientAs("tofu").Coordinator()
+		b.locks = cluster.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name = "tofu" }).Coordinator()
 		time.Sleep(b.hold - time.Second)
 		require.JSONEq(t, alice, send("LOCK", "/s", bob, http.StatusLocked))
 		send("UNLOCK", "/s", bob, http.StatusLocked)

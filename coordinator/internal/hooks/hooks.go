@@ -43,6 +43,8 @@ type Env struct {
 	// DisableLeaderBalancing stops the node from balancing leaders and from detecting that
 	// it is slow. It still steps down when it closes or is low on disk space.
 	DisableLeaderBalancing bool
+	// LeadersPinned reports whether a test has chosen the leaders, so that the node must not balance them.
+	LeadersPinned func() bool
 	// Gauge returns the free bytes on the file system that holds dir.
 	Gauge func(dir string) (uint64, error)
 	// FileSystems replaces a member's file systems. It must be nil or a host.FileSystems. That

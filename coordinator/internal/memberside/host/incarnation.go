@@ -128,7 +128,7 @@ func (in *incarnation) createParts() {
 	in.administrator = &administrator{cfg: cfg, raiser: raiser, log: in.log, id: in.id, gate: in.gate, raft: in.raft, catalogs: in.catalogs, server: &in.relay}
 	in.readiness = newReadiness(in.catalogs, in.host.policies)
 	in.leaders = &leaderMover{
-		log: in.log, id: in.id, gate: in.gate, raft: in.raft, loops: in.loops,
+		log: in.log, id: in.id, gate: in.gate, raft: in.raft, loops: in.loops, pinned: cfg.Env.LeadersPinned,
 		planner:      leadership.New(leadership.Config{Node: cfg.Node, ElectionTimeout: cfg.ElectionTimeout, Balance: !cfg.Env.DisableLeaderBalancing}),
 		transferring: map[statemachine.GroupID]bool{},
 	}

@@ -20,11 +20,12 @@ import (
 // therefore reads only state that is in memory and whose locks are never held during I/O. In
 // particular, it does not view a state machine or update the identity file.
 type leaderMover struct {
-	log   *slog.Logger
-	id    *datadir.Identity
-	gate  *gossip.Gate
-	raft  *raftHandle
-	loops *loops
+	log    *slog.Logger
+	id     *datadir.Identity
+	gate   *gossip.Gate
+	raft   *raftHandle
+	loops  *loops
+	pinned func() bool // hooks.Env.LeadersPinned; may be nil
 
 	mu           sync.Mutex
 	planner      *leadership.Planner
@@ -42,6 +43,9 @@ func (m *leaderMover) step(ctx context.Context) (delay time.Duration) {
 	}
 	plan := m.planner.Plan(m.input())
 	for _, t := range plan.Transfers {
+		if t.Reason == leadership.Imbalance && m.pinned != nil && m.pinned() {
+			continue
+		}
 		m.transferring[t.Group] = true
 		m.loops.running.Go(func() {
 			m.transfer(ctx, t)

@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -26,24 +27,29 @@ type Cluster struct {
 	processes sync.Map // the latest *testcluster.Process of each node ID
 }
 
-// New starts a cluster whose default lease TTL is TTL.
+// New starts a cluster with this package's TTL, ElectionTimeout and Groups. It allows any TTL, and
+// does not balance its leaders.
 //
-// In a bubble, a single node uses locktest.ElectionTimeout as well. Its shorter default
+// In a bubble, a single node uses ElectionTimeout as well. Its shorter default
 // saves no real time there, and makes Raft tick four times as often.
 func New(t testing.TB, nodes int, opts ...locktest.Option) *Cluster {
 	t.Helper()
 	defaults := locktest.WithConfig(func(_ int, cfg *member.Config) {
 		cfg.TTL = TTL
-		if clock.InBubble() {
-			cfg.ElectionTimeout = locktest.ElectionTimeout
+		cfg.MaxTTL = protocol.MaxTTL
+		cfg.Groups = Groups
+		cfg.ElectionTimeout = ElectionTimeout
+		if nodes == 1 && !clock.InBubble() {
+			cfg.ElectionTimeout = member.DefaultSingleNodeElectionTimeout
 		}
 	})
+	fixLeaders := Prepare(func(_ int, p *testcluster.Process) { p.Env.DisableLeaderBalancing = true })
 	c := &Cluster{}
 	keepNetwork := Option(func(o *testcluster.Options) {
 		o.OnNetwork = func(n *testcluster.Network) { c.Network = n }
 	})
 	keepProcess := Prepare(func(node int, p *testcluster.Process) { c.processes.Store(node, p) })
-	c.Cluster = locktest.New(t, nodes, append([]locktest.Option{defaults, keepNetwork, keepProcess}, opts...)...)
+	c.Cluster = locktest.New(t, nodes, append([]locktest.Option{defaults, fixLeaders, keepNetwork, keepProcess}, opts...)...)
 	return c
 }
 
@@ -59,6 +65,12 @@ var DefaultTimeouts = locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.
 func Prepare(change func(node int, p *testcluster.Process)) locktest.Option {
 	return Option(func(o *testcluster.Options) { o.Prepare = append(o.Prepare, change) })
 }
+
+// LeaderBalancing is an option that makes the members balance their leaders, even after MoveLeader.
+var LeaderBalancing = Prepare(func(_ int, p *testcluster.Process) {
+	p.Env.DisableLeaderBalancing = false
+	p.Env.LeadersPinned = nil
+})
 
 // Stopped is an option that leaves the members stopped. Start them with Node.Start.
 var Stopped = Option(func(o *testcluster.Options) { o.Stopped = true })
@@ -79,16 +91,17 @@ func Layout(groups, replicas int) locktest.Option {
 // Node returns the node with the given ID, starting at 1.
 func (c *Cluster) Node(id int) *Node { return &Node{c.Cluster.Node(id), c} }
 
-// AddClient starts a client whose default lease TTL is TTL.
+// AddClient starts an administrator's client whose default lease TTL is TTL.
 func (c *Cluster) AddClient(changes ...func(*coordinator.ClientConfig)) *Node {
 	withTTL := func(cfg *coordinator.ClientConfig) { cfg.TTL = TTL }
-	return &Node{c.Cluster.AddClient(slices.Insert(changes, 0, withTTL)...), c}
+	return &Node{c.AddAdmin(slices.Insert(changes, 0, withTTL)...), c}
 }
 
 // AddClientAs is like AddClient for a client that has the given name, and is no administrator.
 func (c *Cluster) AddClientAs(name string, changes ...func(*coordinator.ClientConfig)) *Node {
 	withTTL := func(cfg *coordinator.ClientConfig) { cfg.TTL = TTL }
-	return &Node{c.Cluster.AddClientAs(name, slices.Insert(changes, 0, withTTL)...), c}
+	withName := func(cfg *coordinator.ClientConfig) { cfg.Name = name }
+	return &Node{c.Cluster.AddClient(slices.Insert(changes, 0, withTTL, withName)...), c}
 }
 
 // AddMembers starts count spares, and raises the size by as many. It does not wait for their replicas.

@@ -26,7 +26,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
-	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -34,9 +33,17 @@ const (
 	// Timeout bounds every wait. Only a failing test reaches it.
 	Timeout = 2 * time.Minute
 
+	// ElectionTimeout and Groups are those of a Cluster.
+	ElectionTimeout = 400 * time.Millisecond
+	Groups          = 3
+
+	// MinTTL is the shortest TTL that a Cluster allows. ShortTTL outlasts one election.
+	MinTTL   = 4 * ElectionTimeout
+	ShortTTL = 10 * ElectionTimeout
+
 	// TTL is the default lease TTL of a Cluster. It outlasts several failed elections. Raft
 	// ticks while a test waits for an expiry, so a longer TTL would cost CPU time.
-	TTL = 20 * locktest.ElectionTimeout
+	TTL = 20 * ElectionTimeout
 
 	// LongTTL is for requests that must outlast the leases with the default TTL.
 	LongTTL = 20 * TTL

@@ -59,7 +59,7 @@ func (n *Node) TryAcquire(t testing.TB, key string, opts ...coordinator.AcquireO
 // AcquireUntilTimeout waits one election timeout for a held key and returns the error.
 func (n *Node) AcquireUntilTimeout(t testing.TB, key string, opts ...coordinator.AcquireOption) error {
 	t.Helper()
-	_, err := n.Coordinator().Acquire(Context(t), key, append(opts, coordinator.WithWaitTimeout(locktest.ElectionTimeout))...)
+	_, err := n.Coordinator().Acquire(Context(t), key, append(opts, coordinator.WithWaitTimeout(ElectionTimeout))...)
 	require.Error(t, err)
 	return err
 }
@@ -97,7 +97,7 @@ func (n *Node) WaitQueueLen(t testing.TB, key string, want int) {
 func (n *Node) CompactLogs(t testing.TB) {
 	t.Helper()
 	c := n.cluster
-	Parallel(locktest.Groups, func(i int) {
+	Parallel(Groups, func(i int) {
 		key := c.KeyIn(i+1, "churn")
 		for range 2 * SnapshotEntries {
 			lease, err := n.Coordinator().Acquire(Context(t), key)

@@ -154,7 +154,7 @@ func TestJournal_RecordsLockFeatures(t *testing.T) {
 		require.Equal(t, shared, set.Access("l"))
 		r := written.now(t)[0]
 		require.Equal(t, []coordinator.Access{exclusive, shared}, r.Access)
-		require.Equal(t, []time.Duration{locktest.TTL, time.Second, time.Minute}, []time.Duration{r.TTL, r.MinHold, r.LockDelay})
+		require.Equal(t, []time.Duration{coordinator.DefaultTTL, time.Second, time.Minute}, []time.Duration{r.TTL, r.MinHold, r.LockDelay})
 		require.True(t, written.now(t)[1].Unclean, "crash before Release")
 		require.NoError(t, set.Release(ctx))
 		require.False(t, written.upTo(t, len(written.all)-1)[1].Unclean, "crash during Release")

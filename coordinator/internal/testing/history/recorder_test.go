@@ -225,9 +225,9 @@ func TestRecorder_RecordsOutcomes(t *testing.T) {
 		require.ErrorIs(t, err, cause)
 		require.Len(t, recorder.Records(), n)
 
-		lost, err := client.Acquire(ctx, "key", coordinator.WithMaxHold(locktest.TTL))
+		lost, err := client.Acquire(ctx, "key", coordinator.WithMaxHold(coordinator.DefaultTTL))
 		require.NoError(t, err)
-		time.Sleep(locktest.TTL)
+		time.Sleep(coordinator.DefaultTTL)
 		require.ErrorIs(t, lost.Release(ctx), coordinator.ErrLeaseLost)
 		require.Equal(t, history.Unknown, last().Outcome)
 		require.Equal(t, history.Never, last().Return)

@@ -33,7 +33,7 @@ import (
 
 // shortContext returns a context that expires after a few election timeouts.
 func shortContext(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), 6*locktest.ElectionTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), 6*harness.ElectionTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }

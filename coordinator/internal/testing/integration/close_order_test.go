@@ -19,7 +19,7 @@ import (
 )
 
 // shortTTL is the TTL of the requests that a killed node leaves behind.
-const shortTTL = locktest.MinTTL
+const shortTTL = harness.MinTTL
 
 // stopModel stops a node step by step and tracks its expected state. The node
 // starts with one lease and one queued request.
@@ -123,7 +123,7 @@ func (m *stopModel) shutdownContext() (context.Context, context.CancelFunc) {
 		cancel()
 		return ctx, cancel
 	case ctxExpires:
-		return context.WithTimeout(context.Background(), locktest.ElectionTimeout/4)
+		return context.WithTimeout(context.Background(), harness.ElectionTimeout/4)
 	}
 	return context.WithTimeout(context.Background(), harness.Timeout)
 }
@@ -318,7 +318,7 @@ func (s *stopRace) acquire(key string) {
 func (s *stopRace) calls(rng *rand.Rand, kill bool) []func() {
 	canceled, cancel := context.WithCancel(context.Background())
 	cancel()
-	short, cancelShort := context.WithTimeout(context.Background(), locktest.ElectionTimeout/8)
+	short, cancelShort := context.WithTimeout(context.Background(), harness.ElectionTimeout/8)
 	s.t.Cleanup(cancelShort)
 	calls := []func(){
 		s.close, s.close,
@@ -352,7 +352,7 @@ func TestClose_ConcurrentCalls(t *testing.T) {
 		kill := round%2 == 1
 		s := &stopRace{t: t, c: c, round: round, n: c.Node(1), node: c.Node(1).Coordinator(), acquired: make(chan *coordinator.Lease, 4)}
 		remote := c.Node(2).Acquire(t, s.key("taken"))
-		for group := 1; group <= locktest.Groups; group++ {
+		for group := 1; group <= harness.Groups; group++ {
 			for _, prefix := range []string{"a", "b"} {
 				s.leases = append(s.leases, s.n.Acquire(t, c.KeyIn(group, s.key(prefix))))
 			}

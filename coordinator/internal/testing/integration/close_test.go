@@ -74,7 +74,7 @@ func testCloseBeforeBootstrap(t *testing.T, m *harness.Cluster) {
 
 func requireNotReady(t *testing.T, c *coordinator.Coordinator) {
 	t.Helper()
-	short, cancel := context.WithTimeout(context.Background(), locktest.ElectionTimeout)
+	short, cancel := context.WithTimeout(context.Background(), harness.ElectionTimeout)
 	defer cancel()
 	err := harness.Call(t, func() error { return c.WaitReady(short) })
 	require.ErrorIs(t, err, context.DeadlineExceeded)
@@ -84,7 +84,7 @@ func requireNotReady(t *testing.T, c *coordinator.Coordinator) {
 
 	ctx, cancelCause := context.WithCancelCause(context.Background())
 	cause := errors.New("custom cause")
-	defer time.AfterFunc(locktest.ElectionTimeout, func() { cancelCause(cause) }).Stop()
+	defer time.AfterFunc(harness.ElectionTimeout, func() { cancelCause(cause) }).Stop()
 	err = harness.Call(t, func() error { return c.WaitReady(ctx) })
 	require.ErrorIs(t, err, context.Canceled)
 	require.ErrorIs(t, err, cause)
@@ -97,7 +97,7 @@ func TestClose_WithoutQuorum(t *testing.T) {
 		c := harness.New(t, 3)
 		lease := c.Node(1).Acquire(t, "key")
 		c.Isolate(1)
-		ctx, cancel := context.WithTimeout(context.Background(), locktest.ElectionTimeout*3/4)
+		ctx, cancel := context.WithTimeout(context.Background(), harness.ElectionTimeout*3/4)
 		defer cancel()
 		node := c.Node(1).Coordinator()
 		err := harness.Call(t, func() error { return node.Shutdown(ctx) })

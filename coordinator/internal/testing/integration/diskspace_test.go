@@ -29,7 +29,7 @@ func waitDiskLow(t *testing.T, c *harness.Cluster, n *harness.Node, low bool) {
 }
 
 func groupsLed(c *harness.Cluster, n *harness.Node) (led int) {
-	for group := 1; group <= locktest.Groups; group++ {
+	for group := 1; group <= harness.Groups; group++ {
 		if c.Leader(c.KeyIn(group, "any")) == n.ID() {
 			led++
 		}
@@ -65,7 +65,7 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 		// It and its client use another member.
 		for _, n := range []*harness.Node{low, client} {
 			testutil.Poll(t, "a switch of members", func() bool {
-				for group := 1; group <= locktest.Groups; group++ {
+				for group := 1; group <= harness.Groups; group++ {
 					harness.Release(t, n.Acquire(t, c.KeyIn(group, "new")))
 				}
 				return servedBy(n, low) == 0
@@ -116,7 +116,7 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 		// It recovers without a restart.
 		low.SetDiskFree(member.ResumeFreeDiskBytes)
 		waitDiskLow(t, c, low, false)
-		c.WaitFor(t, func() bool { return servedBy(low, low) == locktest.Groups })
+		c.WaitFor(t, func() bool { return servedBy(low, low) == harness.Groups })
 		harness.Release(t, low.Acquire(t, "new"))
 		require.True(t, held.Held())
 		harness.Release(t, held)
@@ -141,7 +141,7 @@ func TestDiskSpace_AllNodesLow(t *testing.T) {
 		all := append(c.Nodes(), client)
 		var leases []*coordinator.Lease
 		for i, n := range all {
-			leases = append(leases, n.Acquire(t, c.KeyIn(i%locktest.Groups+1, fmt.Sprint("held", i))))
+			leases = append(leases, n.Acquire(t, c.KeyIn(i%harness.Groups+1, fmt.Sprint("held", i))))
 		}
 		for _, n := range c.Nodes() {
 			n.SetDiskFree(0)

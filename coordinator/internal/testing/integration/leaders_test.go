@@ -11,13 +11,12 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
-	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // balancingTime is long enough for three checks of the balance.
-const balancingTime = 15 * locktest.ElectionTimeout
+const balancingTime = 15 * harness.ElectionTimeout
 
 // leadersOf returns the leader and the term of each group, as n knows them.
 func leadersOf(n *harness.Node) (leaders nodeIDs, terms []uint64) {
@@ -50,11 +49,11 @@ func requireNoElection(t *testing.T, n *harness.Node) {
 
 func TestLeaders_SharedByReplicaSet(t *testing.T) {
 	start := func(t *testing.T) *harness.Cluster {
-		c := harness.New(t, 3, harness.Layout(member.DefaultGroups, 0), locktest.WithLeaderBalancing())
+		c := harness.New(t, 3, harness.Layout(member.DefaultGroups, 0), harness.LeaderBalancing)
 		for group := 1; group <= member.DefaultGroups; group++ {
 			require.NoError(t, c.MoveLeader(harness.Context(t), c.KeyIn(group, "key"), 1))
 		}
-		time.Sleep(locktest.ElectionTimeout) // until the logs are equal
+		time.Sleep(harness.ElectionTimeout) // until the logs are equal
 		return c
 	}
 	// nextTerms returns the terms that the groups will have after one election each.
@@ -101,7 +100,7 @@ func TestLeaders_SharedByReplicaSet(t *testing.T) {
 		want := nextTerms(c)
 		c.Node(2).SetDiskFree(0)
 		testutil.Poll(t, "the low disk", func() bool { return c.Node(2).Status().Member.DiskErr != nil })
-		time.Sleep(locktest.ElectionTimeout) // until its peers know
+		time.Sleep(harness.ElectionTimeout) // until its peers know
 		c.Node(1).Close()
 		require.EqualValues(t, 3, waitSharedLeader(t, c.Node(3), 1))
 		_, terms := leadersOf(c.Node(3))
@@ -113,7 +112,7 @@ func TestLeaders_SlowMemberStepsDown(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3, harness.Layout(1, 0), locktest.WithLeaderBalancing())
+		c := harness.New(t, 3, harness.Layout(1, 0), harness.LeaderBalancing)
 		setDelay := func(d time.Duration) {
 			for other := 2; other <= 3; other++ {
 				c.Delay(1, other, d, d)
@@ -125,11 +124,11 @@ func TestLeaders_SlowMemberStepsDown(t *testing.T) {
 		// Only log writes start a measurement of the latencies.
 		work := func() {
 			harness.Release(t, c.Node(2).Acquire(t, key))
-			time.Sleep(locktest.ElectionTimeout / 2)
+			time.Sleep(harness.ElectionTimeout / 2)
 		}
 		require.NoError(t, c.MoveLeader(harness.Context(t), key, 1))
 
-		setDelay(locktest.ElectionTimeout / 8)
+		setDelay(harness.ElectionTimeout / 8)
 		ctx := harness.Context(t)
 		for leads() || !c.Node(1).Status().Member.Slow {
 			require.NoError(t, ctx.Err(), "node 1 did not step down")
@@ -150,7 +149,7 @@ func TestLeaders_SlowMemberStepsDown(t *testing.T) {
 func TestLeaders_GrowToDisjointSets(t *testing.T) {
 	testutil.Integration(t)
 	runInBubble(t, "3 to 9", func(t *testing.T) {
-		c := harness.New(t, 3, harness.Layout(6, 3), locktest.WithLeaderBalancing())
+		c := harness.New(t, 3, harness.Layout(6, 3), harness.LeaderBalancing)
 		client := c.AddClient()
 		lease := client.Acquire(t, c.KeyIn(6, "key"))
 		for _, sets := range []int{2, 3} {

@@ -33,7 +33,7 @@ type nodeIDs = []coordinator.NodeID
 // waitCluster calls admin.Describe until the result satisfies cond.
 func waitCluster(t *testing.T, c *coordinator.Coordinator, cond func(admin.Cluster) bool) admin.Cluster {
 	t.Helper()
-	for ctx := harness.Context(t); ; time.Sleep(locktest.ElectionTimeout / 10) {
+	for ctx := harness.Context(t); ; time.Sleep(harness.ElectionTimeout / 10) {
 		info, err := admin.Describe(ctx, c)
 		if err == nil && cond(info) {
 			return info
@@ -72,7 +72,7 @@ func nextToken(t *testing.T, c *coordinator.Coordinator) token.Token {
 // requireBlocks asserts that call does not finish within two election timeouts.
 func requireBlocks(t *testing.T, call func(context.Context) error) error {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*locktest.ElectionTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*harness.ElectionTimeout)
 	defer cancel()
 	err := call(ctx)
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
@@ -182,7 +182,7 @@ type learnerCluster struct {
 
 func newLearnerCluster(t *testing.T) *learnerCluster {
 	addLearner := harness.NewGate()
-	c := harness.New(t, 3, harness.Layout(1, 0), locktest.WithLeaderBalancing(), harness.Prepare(func(_ int, p *testcluster.Process) {
+	c := harness.New(t, 3, harness.Layout(1, 0), harness.LeaderBalancing, harness.Prepare(func(_ int, p *testcluster.Process) {
 		p.Env.OnStep = func(step string) {
 			if step == string(catalog.AddLearner) {
 				addLearner.Pass()
@@ -258,7 +258,7 @@ func TestMembership_ResumesAfterUnreadableStores(t *testing.T) {
 			require.NoError(t, os.Rename(hidden[i], hidden[i]+".hidden"))
 			n.Restart()
 		}
-		time.Sleep(2 * catalog.ReplaceElections * locktest.ElectionTimeout)
+		time.Sleep(2 * catalog.ReplaceElections * harness.ElectionTimeout)
 		requireBlocks(t, c.Node(1).Coordinator().WaitReady)
 		for i, path := range hidden {
 			require.NoError(t, os.Rename(path+".hidden", path))
@@ -370,7 +370,7 @@ func TestReplicas_SpreadAsMembersChange(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3, harness.Layout(4, 3), locktest.WithLeaderBalancing())
+		c := harness.New(t, 3, harness.Layout(4, 3), harness.LeaderBalancing)
 		client := c.AddClient()
 		operator := client.Coordinator()
 		var leases []*coordinator.Lease

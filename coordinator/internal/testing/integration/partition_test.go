@@ -12,7 +12,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
-	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -31,9 +30,9 @@ func TestPartition_MinorityLeaderGrantsNothing(t *testing.T) {
 		c.Isolate(1)
 		require.EqualValues(t, 1, c.Node(1).GroupStatus(key).Leader) // has not stepped down yet
 
-		wait := coordinator.WithWaitTimeout(5 * locktest.ElectionTimeout)
+		wait := coordinator.WithWaitTimeout(5 * harness.ElectionTimeout)
 		short := func() (context.Context, context.CancelFunc) {
-			return context.WithTimeout(ctx, 5*locktest.ElectionTimeout)
+			return context.WithTimeout(ctx, 5*harness.ElectionTimeout)
 		}
 		calls := []func() error{
 			func() error { _, err := minority.Acquire(ctx, key, wait); return err },
@@ -259,8 +258,8 @@ func TestPartition_ReleaseWaitsAtMostOneTTL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3)
 		node := c.Node(1).Coordinator()
-		lease := c.Node(1).Acquire(t, "key", coordinator.WithTTL(3*locktest.MinTTL))
-		async := c.Node(1).Acquire(t, "another", coordinator.WithTTL(3*locktest.MinTTL))
+		lease := c.Node(1).Acquire(t, "key", coordinator.WithTTL(3*harness.MinTTL))
+		async := c.Node(1).Acquire(t, "another", coordinator.WithTTL(3*harness.MinTTL))
 		c.Isolate(1)
 		require.NoError(t, async.ReleaseAsync())
 		err := lease.Release(context.Background())

@@ -76,7 +76,7 @@ func TestPolicy_DeniesAtOnce(t *testing.T) {
 		requireDenied(t, firstError(app.Watch(ctx, secret)), reading)
 		requireDenied(t, firstError(election.New(app, secret).Observe(ctx)), reading)
 		requireDenied(t, app.Revoke(ctx, secret, token, "stuck"), reading)
-		require.Less(t, time.Since(start), locktest.ElectionTimeout/2)
+		require.Less(t, time.Since(start), harness.ElectionTimeout/2)
 
 		harness.RequireRenewal(t, held, harness.TTL)
 		require.Zero(t, app.Status().MemberSwitches)
@@ -106,7 +106,7 @@ func TestPolicy_ChangesOnline(t *testing.T) {
 			})
 		}
 		oldWatch, newWatch := watch("old/free"), watch("new/free")
-		time.Sleep(locktest.ElectionTimeout)
+		time.Sleep(harness.ElectionTimeout)
 
 		policies.Set(t, `"*": {"lock": ["new/"]}`)
 		requireDenied(t, harness.Receive(t, oldWatch), "reading")
@@ -122,7 +122,7 @@ func TestPolicy_ChangesOnline(t *testing.T) {
 		require.Nil(t, c.Node(1).Inspect(t, "old/held").Holder)
 
 		// In the next two calls, the client has not heard of the change yet.
-		c.Delay(1, client.ID(), locktest.ElectionTimeout/10, locktest.ElectionTimeout/10)
+		c.Delay(1, client.ID(), harness.ElectionTimeout/10, harness.ElectionTimeout/10)
 		setUnnoticed := func(tenants string) {
 			policies.Write(t, tenants)
 			sinceReload := time.Since(opened) % host.PolicyReloadInterval

@@ -13,7 +13,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
-	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
@@ -99,7 +98,7 @@ func TestLive_AfterStorageFailure(t *testing.T) {
 		require.ErrorContains(t, first.Coordinator().Live(), "holds no lease")
 
 		failBriefly(c.Node(2))
-		time.Sleep(10 * locktest.ElectionTimeout)
+		time.Sleep(10 * harness.ElectionTimeout)
 		require.NoError(t, c.Node(3).Coordinator().Live())
 		for _, n := range c.Nodes()[:2] {
 			require.ErrorIs(t, n.Coordinator().Live(), member.ErrStorageFailed)

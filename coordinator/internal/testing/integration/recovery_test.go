@@ -131,7 +131,7 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 
 				require.Greater(t, next.Lease().Token(), lease.Token())
 				require.GreaterOrEqual(t, time.Since(start), harness.TTL)
-				require.Less(t, time.Since(start), recoveryWait+10*locktest.ElectionTimeout)
+				require.Less(t, time.Since(start), recoveryWait+10*harness.ElectionTimeout)
 				require.False(t, lease.Held())
 				require.NoError(t, c.WaitReady(harness.Context(t)))
 			})
@@ -385,7 +385,7 @@ func TestRecovery_ConflictOutlastsRestart(t *testing.T) {
 		for _, n := range c.Nodes() {
 			c.Isolate(n.ID())
 			n.Restart()
-			time.Sleep(locktest.ElectionTimeout)
+			time.Sleep(harness.ElectionTimeout)
 			members = append(members, admin.DescribeLocal(n.Coordinator()).Members...)
 		}
 		require.Contains(t, fmt.Sprint(members), "conflict in group 1")
