@@ -4,16 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
-	"runtime"
-	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 func TestContextEnd_IsNoOutageOnHealthyCluster(t *testing.T) {
@@ -110,22 +104,5 @@ func TestRun_ReportsFailureJoinedWithCancellation(t *testing.T) {
 			cancel()
 			return fmt.Errorf("worker: %w", errors.Join(ctx.Err(), errFlush))
 		}), errFlush)
-	})
-}
-
-func TestLease_LeakIsLoggedWithoutLogger(t *testing.T) {
-	var output testutil.Buffer
-	defer slog.SetDefault(slog.Default())
-	slog.SetDefault(slog.New(slog.NewTextHandler(&output, nil)))
-	synctest.Test(t, func(t *testing.T) {
-		c, _ := openFake(t, ClientConfig{})
-		_, err := c.Acquire(t.Context(), key1)
-		require.NoError(t, err)
-		// The runtime runs cleanups outside the bubble, at some time after a collection.
-		for i := 0; i < 1000 && !strings.Contains(output.String(), "without Release"); i++ {
-			runtime.GC()
-			time.Sleep(DefaultTTL)
-		}
-		require.Contains(t, output.String(), "garbage collected without Release")
 	})
 }

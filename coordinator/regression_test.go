@@ -2,6 +2,7 @@ package coordinator_test
 
 import (
 	"context"
+	"log"
 	"log/slog"
 	"runtime"
 	"strings"
@@ -22,7 +23,11 @@ import (
 func TestLease_SurvivesGarbageCollection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var logs testutil.Buffer
-		c := locktest.New(t, 1, locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil)))).Node(1).Coordinator()
+		defer log.SetOutput(log.Writer()) // that of slog.Default
+		log.SetOutput(&logs)
+		defer slog.SetLogLoggerLevel(slog.SetLogLoggerLevel(slog.LevelWarn))
+		withoutLogger := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Logger = nil })
+		c := locktest.New(t, 1, withoutLogger).Node(1).Coordinator()
 		lease, err := c.Acquire(t.Context(), "dropped")
 		require.NoError(t, err)
 		tok := lease.Token()

@@ -45,6 +45,13 @@ func TestDo_ChangeFunction(t *testing.T) {
 		require.ErrorIs(t, err, token.ErrInvalid)
 		require.ErrorContains(t, err, "nil change")
 	})
+	t.Run("returns a zero Update", func(t *testing.T) {
+		g := newGuard(t, newMemStore())
+		_, err := g.Do(ctx, w, put("content"))
+		require.NoError(t, err)
+		_, err = g.Do(ctx, token.Write{Resource: "r", Token: 5}, func(context.Context, []byte) (Update, error) { return Update{}, nil })
+		require.ErrorIs(t, err, token.ErrInvalid)
+	})
 	t.Run("receives the current content", func(t *testing.T) {
 		g := newGuard(t, newMemStore())
 		var given [][]byte

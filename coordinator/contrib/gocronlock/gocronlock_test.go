@@ -15,7 +15,7 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-var longTTL = coordinator.WithTTL(10 * time.Minute)
+var longTTL = coordinator.WithTTL(time.Minute)
 
 func newLocker(t *testing.T, c *coordinator.Coordinator, interval time.Duration) *gocronlock.Locker {
 	l, err := gocronlock.NewLocker(c, "cron/", interval, longTTL)
