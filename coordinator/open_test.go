@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -239,6 +241,27 @@ func TestOpen_SingleNodeWithMissingStores(t *testing.T) {
 	require.ErrorIs(t, err, member.ErrDirectoryCorrupt)
 	require.ErrorContains(t, err, dir)
 	require.NotContains(t, err.Error(), "empty the directory", "that would repeat tokens")
+}
+
+func TestOpen_AfterMoveThatFollowsLinks(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("needs cp")
+	}
+	runJob := func(dir string) (ran bool) {
+		synctest.Test(t, func(t *testing.T) {
+			c, err := member.Open(t.Context(), member.Config{Dir: dir, Size: 1})
+			require.NoError(t, err)
+			defer c.Close()
+			ran, err = c.TryDo(t.Context(), "job", func(context.Context, *coordinator.Lease) error { return nil }, coordinator.WithMinHold(time.Hour))
+			require.NoError(t, err)
+		})
+		return ran
+	}
+	original := t.TempDir()
+	moved := filepath.Join(t.TempDir(), "moved")
+	require.True(t, runJob(original))
+	require.NoError(t, exec.Command("cp", "-RL", original, moved).Run())
+	require.False(t, runJob(moved), "the minimum hold was lost")
 }
 
 func TestOpen_LowDiskSpace(t *testing.T) {

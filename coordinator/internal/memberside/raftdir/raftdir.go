@@ -102,6 +102,9 @@ func checkHostName(host string) error {
 }
 
 // linkHost creates the symlink for host and removes those of earlier host names.
+//
+// A tool that follows links, such as scp, turns the symlink into a second copy of the replicas when it moves the
+// directory. Dragonboat would use that copy, which Verify has not read, so linkHost removes it too.
 func linkHost(dir, host string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -110,21 +113,22 @@ func linkHost(dir, host string) error {
 	linked := false
 	for _, entry := range entries {
 		path := filepath.Join(dir, entry.Name())
-		if entry.Type()&os.ModeSymlink == 0 {
-			if entry.Name() == host {
-				return fmt.Errorf("%w: %w: %s exists but is not a symlink to %s: remove it", ErrCorrupt, ErrHostName, path, replicasDir)
+		isLink := entry.Type()&os.ModeSymlink != 0
+		if isLink && entry.Name() == host {
+			target, err := os.Readlink(path)
+			if err != nil {
+				return fmt.Errorf("raftdir: read host name symlink: %w", err)
 			}
+			if target == replicasDir {
+				linked = true
+				continue
+			}
+		}
+		wasLink := isLink || entry.IsDir() || entry.Name() == host
+		if !wasLink || entry.Name() == replicasDir {
 			continue
 		}
-		target, err := os.Readlink(path)
-		if err != nil {
-			return fmt.Errorf("raftdir: read host name symlink: %w", err)
-		}
-		if entry.Name() == host && target == replicasDir {
-			linked = true
-			continue
-		}
-		if err := os.Remove(path); err != nil {
+		if err := os.RemoveAll(path); err != nil {
 			return fmt.Errorf("raftdir: remove old host name symlink: %w", err)
 		}
 	}
