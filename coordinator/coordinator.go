@@ -84,7 +84,7 @@ func newCoordinator(cfg ClientConfig, process statemachine.Process, env hooks.En
 	}
 	c.defaultSecret = rand.Text()
 	c.adminHolder = bridge.HoldAdmin(adminCalls{c})
-	c.logger = c.events.logger.With("node", NodeID(process.Node))
+	c.logger = c.events.logger.With("node", process.String())
 	if process.IsClient() {
 		c.logger = c.events.logger.With("client", process.Client, "instance", process.Instance)
 	}

@@ -219,6 +219,10 @@ func (c *Coordinator) peerRejectedError(r *transport.RejectedError) error {
 		Peer: r.Peer.Node, Address: r.Address, ByPeer: r.ByPeer,
 		Reason: protocol.ReasonOther, Detail: r.Reason, Advice: "check the logs of both processes",
 	}
+	if v := c.view(); v != nil { // nil while the host opens
+		cluster, _ := v.router.Cluster()
+		e.Name = cluster.Names[statemachine.NodeID(r.Peer.Node)]
+	}
 	if known, ok := rejections[r.Code]; ok {
 		e.Reason = known.reason
 		e.Advice = known.advice

@@ -161,7 +161,9 @@ type LeaderEvent struct {
 	At     time.Time
 	Group  int
 	Leader NodeID // 0 if unknown
-	Term   uint64
+	// LeaderName is the member.Config.Name of Leader, as in admin.Cluster.Label. It is empty if Leader is 0.
+	LeaderName string
+	Term       uint64
 }
 
 // DroppedEvent reports the number of events dropped because the Observer was slow.

@@ -496,7 +496,11 @@ func (g *group) Installed(state statemachine.SessionState) {
 // Leader implements router.Sink.
 func (g *group) Leader(info protocol.LeaderInfo) {
 	g.c.counters.leaderChanges.Add(1)
-	g.c.events.emit(&LeaderEvent{At: time.Now(), Group: int(g.id), Leader: NodeID(info.Leader), Term: info.Term})
+	e := &LeaderEvent{At: time.Now(), Group: int(g.id), Leader: NodeID(info.Leader), Term: info.Term}
+	if info.Leader != 0 {
+		e.LeaderName = g.route.Label(info.Leader)
+	}
+	g.c.events.emit(e)
 	g.c.env.OnChange()
 }
 

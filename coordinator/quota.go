@@ -16,6 +16,8 @@ func quotaError(q *statemachine.QuotaExceeded) error {
 	unit := "bytes"
 	remedy := "release leases, use shorter minimum holds"
 	others := "clients"
+	tenant := q.Tenant.String()
+	largest := q.Largest.String()
 	switch {
 	case q.Resource == statemachine.ResourceSessions:
 		setting = "ClientLimits.MaxSessions"
@@ -25,8 +27,10 @@ func quotaError(q *statemachine.QuotaExceeded) error {
 		unit = "bytes of minimum holds and lock-delays"
 		remedy = "use shorter minimum holds"
 		others = "members"
+		tenant = "this member" // a quota has only the ID
+		largest = "another member"
 	}
-	use := fmt.Sprintf("%v uses %d of its quota of %d %s in this group", q.Tenant, q.Used, q.Quota, unit)
+	use := fmt.Sprintf("%v uses %d of its quota of %d %s in this group", tenant, q.Used, q.Quota, unit)
 
 	// A quota is half of what the others have left. Below a quarter of the limit, they use more
 	// than half of it.
@@ -34,7 +38,7 @@ func quotaError(q *statemachine.QuotaExceeded) error {
 	var cause string
 	switch {
 	case q.Largest != statemachine.Process{}:
-		cause = fmt.Sprintf("%v uses %d of the group's %d %s", q.Largest, q.LargestUsed, q.Limit, unit)
+		cause = fmt.Sprintf("%v uses %d of the group's %d %s", largest, q.LargestUsed, q.Limit, unit)
 	case q.LargestUsed > 0: // the member has hidden the name
 		cause = fmt.Sprintf("another client uses %d of the group's %d %s", q.LargestUsed, q.Limit, unit)
 	case othersUseMost:
@@ -43,5 +47,5 @@ func quotaError(q *statemachine.QuotaExceeded) error {
 		return fmt.Errorf("%w: %s: %s, or raise the members' %s", ErrQueueFull, use, remedy, setting)
 	}
 	return fmt.Errorf("%w: %s, which leaves a quota of %d for %v: ask an administrator to check `palisadectl client list`, or to raise the members' %s",
-		ErrQueueFull, cause, q.Quota, q.Tenant, setting)
+		ErrQueueFull, cause, q.Quota, tenant, setting)
 }

@@ -118,7 +118,7 @@ type MemberStatus struct {
 // found its cluster and, on a client, those that belong to another cluster.
 type PeerStatus struct {
 	NodeID    NodeID
-	Name      string // member.Config.Name; empty if unknown, as on a client
+	Name      string // member.Config.Name; empty if unknown
 	Address   string
 	Reachable bool
 	Err       error // why the attempt failed; may match ErrPeerRejected

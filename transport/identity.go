@@ -24,15 +24,12 @@ type Identity struct {
 	Admin   bool   // the client is an administrator, and may change the cluster's membership
 }
 
-// String returns the role and any node ID or client name.
+// String returns the role and any client name. It omits the node ID, which means nothing to people.
 func (id Identity) String() string {
-	switch {
-	case id.Client != "":
-		return fmt.Sprintf("%s %q", id.role(), id.Client)
-	case id.Member:
+	if id.Client == "" {
 		return "member"
 	}
-	return fmt.Sprintf("node %d", id.Node)
+	return fmt.Sprintf("%s %q", id.role(), id.Client)
 }
 
 // role returns "admin", "client" or "member".

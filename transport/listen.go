@@ -204,7 +204,7 @@ func (s *server) handle(r *Request) {
 		streams := s.countStreams(node, 1)
 		defer s.countStreams(node, -1)
 		if streams > maxStreamsPerNode {
-			s.endpoint.warn("streams", "closed a connection from a node that has too many", "peer", node, "limit", maxStreamsPerNode)
+			s.endpoint.warn("streams", "closed a connection from a node that has too many", "address", r.handshake.raw.RemoteAddr().String(), "limit", maxStreamsPerNode)
 			return
 		}
 	}

@@ -87,7 +87,7 @@ func (t *streamTrust) check(ctx context.Context) {
 	}
 	if err != nil && ctx.Err() == nil {
 		s.fail(s.broken(err))
-		s.endpoint.warn("trust", "closed a stream whose certificate is no longer trusted", "peer", s.peer.String(), "err", printable(err.Error()))
+		s.endpoint.warn("trust", "closed a stream whose certificate is no longer trusted", "peer", s.peer.String(), "address", s.raw.RemoteAddr().String(), "err", printable(err.Error()))
 	}
 }
 
@@ -147,7 +147,7 @@ func (t *streamTrust) checkMapping(ctx context.Context) error {
 		// A deny list that is slow says nothing about the certificate. Closing the stream would
 		// turn its outage into one of the cluster, because new handshakes fail too.
 		s := t.stream
-		s.endpoint.warn("mapper", "cannot check an open stream's certificate; keeping the stream", "peer", s.peer.String(), "err", err)
+		s.endpoint.warn("mapper", "cannot check an open stream's certificate; keeping the stream", "peer", s.peer.String(), "address", s.raw.RemoteAddr().String(), "err", err)
 		return nil
 	}
 	return certifies(t.stream.peer)

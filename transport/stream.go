@@ -202,7 +202,7 @@ func (s *Stream) Receive(limit int, meter func(bytes int)) ([]byte, error) {
 		switch {
 		case err != nil:
 			if errors.Is(err, errFrame) {
-				s.endpoint.warn("frame", "closed a stream after a malformed frame", "peer", s.peer.String(), "err", err)
+				s.endpoint.warn("frame", "closed a stream after a malformed frame", "peer", s.peer.String(), "address", s.raw.RemoteAddr().String(), "err", err)
 			}
 			s.fail(s.broken(err))
 		case t == frameData:

@@ -132,16 +132,22 @@ func TestBrowser_FitsWindow(t *testing.T) {
 }
 
 // Headless Chromium has no window narrower than 500 px, so the test narrows the page.
-func TestBrowser_ShowsAgeAndExpiryOnPhone(t *testing.T) {
+func TestBrowser_ShowsMainColumnsOnPhone(t *testing.T) {
 	address, _ := changingSite(t, "", `
 		document.body.style.width = "390px";
 		document.querySelector("#leases .key").append("x".repeat(1024));
-		const edge = document.querySelector("#leases .scroll").getBoundingClientRect().right;
-		const headers = [...document.querySelectorAll("#leases thead th")];
-		document.body.dataset.visible = headers.filter(h => h.getBoundingClientRect().right <= edge).map(h => h.textContent);`)
+		document.querySelector("#members tbody th").prepend("x".repeat(63));
+		document.querySelector("#members .ok").append(" or a problem".repeat(20));
+		for (const id of ["leases", "members"]) {
+			const table = document.getElementById(id).querySelector(".scroll");
+			const edge = table.getBoundingClientRect().right;
+			const headers = [...table.querySelectorAll("thead th")];
+			document.body.dataset[id] = headers.filter(h => h.getBoundingClientRect().right <= edge).map(h => h.textContent);
+		}`)
 	dom, console := browse(t, "--window-size=500,800", "--dump-dom", address)
 	require.Empty(t, console)
-	require.Contains(t, dom, `data-visible="Key,Age,Expires in`)
+	require.Contains(t, dom, `data-leases="Key,Age,Expires in`)
+	require.Contains(t, dom, `data-members="Node,State,Health`)
 }
 
 func TestBrowser_WithoutJavaScript(t *testing.T) {

@@ -66,7 +66,7 @@ func (r *recent) record(e coordinator.Event) {
 		if e.Leader == 0 {
 			r.addEvent(e.At, true, "group %d: no leader in term %d", e.Group, e.Term)
 		} else {
-			r.addEvent(e.At, false, "group %d: node %d is leader in term %d", e.Group, e.Leader, e.Term)
+			r.addEvent(e.At, false, "group %d: %s is leader in term %d", e.Group, e.LeaderName, e.Term)
 		}
 	case *coordinator.DroppedEvent:
 		r.dropped += e.Events

@@ -37,8 +37,14 @@ func (v overview) Leaderless(keys keyRows) bool {
 	})
 }
 
-// Label returns the admin.Cluster.Label of a node.
-func (v overview) Label(id coordinator.NodeID) string { return v.cluster.Label(id) }
+// Label returns the admin.Cluster.Label of a node. A client has no admin.Cluster, but knows the names of its peers.
+func (v overview) Label(id coordinator.NodeID) string {
+	i := slices.IndexFunc(v.Peers, func(p peerView) bool { return p.ID == uint64(id) && p.Name != "" })
+	if v.cluster.Size == 0 && i >= 0 {
+		return v.Peers[i].Name
+	}
+	return v.cluster.Label(id)
+}
 
 // Labels joins the labels of the nodes with commas.
 func (v overview) Labels(ids []coordinator.NodeID) string {
@@ -47,14 +53,6 @@ func (v overview) Labels(ids []coordinator.NodeID) string {
 		labels = append(labels, v.Label(id))
 	}
 	return strings.Join(labels, ", ")
-}
-
-// NodeName is like Label, but returns text such as "node 2" if the members' names are unknown.
-func (v overview) NodeName(id coordinator.NodeID) string {
-	if v.cluster.Size == 0 {
-		return "node " + v.Label(id)
-	}
-	return v.Label(id)
 }
 
 // Link returns the overview's URL with one parameter changed.

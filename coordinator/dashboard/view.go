@@ -72,6 +72,7 @@ type diagnosisView struct {
 
 type peerView struct {
 	ID        uint64 `json:"id"` // 0 for a seed
+	Name      string `json:"name"`
 	Address   string `json:"address"`
 	Reachable bool   `json:"reachable"`
 	Problem   string `json:"problem"`
@@ -394,7 +395,7 @@ func (v *overview) setHealth(h health) {
 	n.Problems = h.problems()
 	v.Diagnosis = h.diagnosis()
 	for _, p := range s.Peers {
-		peer := peerView{ID: uint64(p.NodeID), Address: p.Address, Reachable: p.Reachable}
+		peer := peerView{ID: uint64(p.NodeID), Name: p.Name, Address: p.Address, Reachable: p.Reachable}
 		if p.Err != nil {
 			peer.Problem = p.Err.Error()
 		}
@@ -414,7 +415,9 @@ func (v *overview) setMembership(h health) {
 	view := &membershipView{ClusterID: info.ID, Generation: info.Generation, Size: info.Size, Steps: len(info.Pending), Pending: []stepView{}, Warnings: info.Warnings}
 	view.AutoRepair = autoRepairView{Enabled: !info.AutoRepair.Disabled, Totals: info.AutoRepair.Totals}
 	for _, r := range info.AutoRepair.Recent {
-		view.AutoRepair.Recent = append(view.AutoRepair.Recent, repairView(r))
+		if r.Action != admin.RepairHandover { // every rollout causes those
+			view.AutoRepair.Recent = append(view.AutoRepair.Recent, repairView(r))
+		}
 	}
 	for _, m := range slices.Concat(info.Members, info.Spares) {
 		view.Members = append(view.Members, memberView{m.ID, m.Name, m.Address, m.Zone, string(m.State), m.Exchange, m.Replicas, m.Leaders, m.Problem})

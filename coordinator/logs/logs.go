@@ -27,7 +27,7 @@
 // request, request_id, token, group and ttl. Depending on the event, they also
 // include from and to (states), duration, remaining, result, outcome, loss,
 // error and blocked_by (the first holder that a request was queued behind, such as
-// "node 2" or "client billing/pod-7"). The group is 0 if a client has not connected
+// "pod-2" or "client billing/pod-7"). The group is 0 if a client has not connected
 // yet. Lease metadata and context values are never logged.
 package logs
 
@@ -69,10 +69,10 @@ func New(logger *slog.Logger, o Options) coordinator.Observer {
 		o.LinesPerMinute = DefaultLinesPerMinute
 	}
 	return &observer{
-		logger:    cmp.Or(logger, slog.Default()),
-		options:   o,
-		limiter:   limiter{perMinute: o.LinesPerMinute, windows: make(map[string]*window)},
-		hadLeader: make(map[int]bool),
+		logger:  cmp.Or(logger, slog.Default()),
+		options: o,
+		limiter: limiter{perMinute: o.LinesPerMinute, windows: make(map[string]*window)},
+		leaders: make(map[int]string),
 	}
 }
 
@@ -81,8 +81,8 @@ type observer struct {
 	options Options
 	limiter limiter
 
-	mu        sync.Mutex
-	hadLeader map[int]bool // by group
+	mu      sync.Mutex
+	leaders map[int]string // the name of the last known one, by group
 }
 
 // Observe implements coordinator.Observer.
@@ -127,20 +127,23 @@ func (o *observer) Observe(e coordinator.Event) {
 // missing leader is logged at Info only if the group has had one.
 func (o *observer) leaderChanged(e *coordinator.LeaderEvent) {
 	o.mu.Lock()
-	hadLeader := o.hadLeader[e.Group]
-	o.hadLeader[e.Group] = hadLeader || e.Leader != 0
+	previous := o.leaders[e.Group]
+	o.leaders[e.Group] = cmp.Or(e.LeaderName, previous)
 	o.mu.Unlock()
 	level, message := slog.LevelInfo, "leader elected"
 	if e.Leader == 0 {
 		message = "no leader"
-		if !hadLeader {
+		if previous == "" {
 			level = slog.LevelDebug
 		}
 	}
 	o.write(level, message, e.At, func() []slog.Attr {
 		attrs := []slog.Attr{slog.Int("group", e.Group)}
 		if e.Leader != 0 {
-			attrs = append(attrs, slog.Uint64("leader", uint64(e.Leader)))
+			attrs = append(attrs, slog.String("leader", e.LeaderName))
+		}
+		if previous != "" {
+			attrs = append(attrs, slog.String("previous", previous))
 		}
 		return append(attrs, slog.Uint64("term", e.Term))
 	})

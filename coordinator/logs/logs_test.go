@@ -292,3 +292,28 @@ func TestObserver_Client(t *testing.T) {
 		await(`blocked_by="client job/2"`)
 	})
 }
+
+func TestLogs_NameMembers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var output testutil.Buffer
+		logger := slog.New(slog.NewTextHandler(&output, nil))
+		c := locktest.New(t, 3, locktest.WithLogger(logger), locktest.WithConfig(func(_ int, cfg *member.Config) {
+			cfg.Observers = append(cfg.Observers, logs.New(logger, logs.Options{}))
+		}))
+		spare := c.AddNode()
+		client := c.AddClient(func(cfg *coordinator.ClientConfig) {
+			cfg.Observers = append(cfg.Observers, logs.New(logger.With("in", "client"), logs.Options{}), logs.New(nil, logs.Options{}))
+		})
+		_, err := client.Coordinator().Acquire(t.Context(), "key")
+		require.NoError(t, err)
+
+		leader := c.Leader("key")
+		c.Node(leader).Kill()
+		require.NoError(t, spare.WaitVoter(t.Context()))
+		time.Sleep(time.Minute)
+
+		require.NotRegexp(t, `\b(node|peer|member|leader)[ =]\d`, output.String())
+		require.Regexp(t, fmt.Sprintf(`"peer unreachable" node=node-\d peer=node-%d`, leader), output.String())
+		require.Regexp(t, fmt.Sprintf(`"leader elected" in=client group=\d leader=node-\d previous=node-%d`, leader), output.String())
+	})
+}

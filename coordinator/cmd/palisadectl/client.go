@@ -61,6 +61,10 @@ func (c *cli) listClients(ctx context.Context, client *coordinator.Coordinator) 
 	if err != nil {
 		return err
 	}
+	info, err := retry(ctx, c, describer(client))
+	if err != nil {
+		return err
+	}
 	views := []usageView{}
 	for _, u := range usage {
 		views = append(views, usageView(u))
@@ -71,7 +75,7 @@ func (c *cli) listClients(ctx context.Context, client *coordinator.Coordinator) 
 			sessions := withShare(int64(v.Sessions), v.SessionShare)
 			bytes := withShare(v.Bytes, v.ByteShare)
 			if v.Node != 0 {
-				t.row(fmt.Sprint("node ", v.Node), "member", v.Sessions, v.IdleSessions, v.Leases, v.Waiters, v.Delays, bytes, "", "")
+				t.row(info.Label(v.Node), "member", v.Sessions, v.IdleSessions, v.Leases, v.Waiters, v.Delays, bytes, "", "")
 				continue
 			}
 			t.row(v.Name, v.role(), sessions, v.IdleSessions, v.Leases, v.Waiters, v.Delays, bytes, v.Connections, v.Watches)

@@ -46,7 +46,8 @@ func TestMember_SparesAndNames(t *testing.T) {
 	awaitOutput(t, "member list", 0, `\nd +\S+ +spare `)
 	expect(t, "member remove d", exitRefused, `no member is named "d"`)
 	expect(t, "member remove a", 0, "Finished: remove member a")
-	awaitOutput(t, "status", 0, `\na +\S+ +spare `, `\nhandover +20\S+ +d replaces a, because an operator`)
+	awaitOutput(t, "status", 0, `\na +\S+ +spare `, `^Cluster: .*\nHealth: `, `handover: 1`, `\nGROUP .*(\n\d.*)+\n$`)
+	awaitOutput(t, "status -o json", 0, `d replaces a, because an operator`)
 	awaitOutput(t, "member resize 5 --wait-timeout 500ms", exitPending, "too few spares")
 
 	start("d")

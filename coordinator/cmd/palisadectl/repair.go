@@ -84,13 +84,18 @@ func autoRepairSummary(a admin.AutoRepair) string {
 	return fmt.Sprintf("%s (%s)", setting, strings.Join(totals, ", "))
 }
 
-// repairTable lists the latest automatic repairs, if there are any.
+// repairsShown limits the rows of repairTable. The JSON output has all that the cluster remembers.
+const repairsShown = 5
+
+// repairTable lists the latest automatic repairs, if there are any. It omits handovers, which every rollout causes.
 func repairTable(t table, info admin.Cluster) {
-	if len(info.AutoRepair.Recent) > 0 {
+	routine := func(r admin.Repair) bool { return r.Action == admin.RepairHandover }
+	repairs := slices.DeleteFunc(slices.Clone(info.AutoRepair.Recent), routine)
+	if len(repairs) > 0 {
 		t.row()
 		t.row("REPAIR", "TIME", "REASON")
 	}
-	for _, r := range info.AutoRepair.Recent {
+	for _, r := range repairs[:min(len(repairs), repairsShown)] {
 		t.wrappedRow(reasonWidth, r.Action, r.Time, r.Reason)
 	}
 }

@@ -178,12 +178,31 @@ func (c *cli) showCluster(cmd *cobra.Command, render func(table, admin.Cluster))
 		}
 		return c.print(newClusterView(info), func(t table) {
 			t.row("Cluster:", info.Name)
+			healthRows(t, info)
 			t.row("Cluster ID:", info.ID)
 			t.row("Generation:", info.Generation)
 			render(t, info)
 		})
 	})
 	return info, err
+}
+
+// healthRows lists what is wrong, which a reader should see first.
+func healthRows(t table, info admin.Cluster) {
+	d := diagnose(info)
+	t.wrappedRow(fieldWidth, "Health:", strings.TrimSuffix(string(d.Health)+": "+d.Reason, ": "))
+	if d.NextStep != "" {
+		t.wrappedRow(fieldWidth, "Next step:", d.NextStep)
+		t.wrappedRow(fieldWidth, "Last resort:", d.LastResort)
+	}
+	for _, m := range slices.Concat(info.Members, info.Spares) {
+		if m.Problem != "" {
+			t.wrappedRow(fieldWidth, "Problem:", m.Problem)
+		}
+	}
+	for _, warning := range info.Warnings {
+		t.wrappedRow(fieldWidth, "Warning:", warning)
+	}
 }
 
 func statusTable(t table, info admin.Cluster) {
@@ -196,15 +215,6 @@ func statusTable(t table, info admin.Cluster) {
 	t.row("Max TTL:", info.MaxTTL)
 	t.row("Machine version:", info.MachineVersion)
 	t.row("Auto repair:", autoRepairSummary(info.AutoRepair))
-	d := diagnose(info)
-	t.wrappedRow(fieldWidth, "Health:", strings.TrimSuffix(string(d.Health)+": "+d.Reason, ": "))
-	if d.NextStep != "" {
-		t.wrappedRow(fieldWidth, "Next step:", d.NextStep)
-		t.wrappedRow(fieldWidth, "Last resort:", d.LastResort)
-	}
-	for _, warning := range info.Warnings {
-		t.wrappedRow(fieldWidth, "Warning:", warning)
-	}
 	for _, m := range info.Members {
 		if m.Exchange != "" {
 			t.wrappedRow(fieldWidth, "Exchange:", m.Exchange)
@@ -227,7 +237,7 @@ func statusTable(t table, info admin.Cluster) {
 	repairTable(t, info)
 }
 
-// lagTable lists the voters that do not keep up. It omits members with a problem, which memberTable
+// lagTable lists the voters that do not keep up. It omits members with a problem, which healthRows
 // describes once instead of for each group.
 func lagTable(t table, info admin.Cluster) {
 	header := sync.OnceFunc(func() {
@@ -247,18 +257,12 @@ func lagTable(t table, info admin.Cluster) {
 func memberTable(t table, info admin.Cluster) {
 	t.row()
 	t.row("MEMBER", "ADDRESS", "STATE", "REPLICAS", "LEADERS", "VERSION", "ZONE", "PROBLEM")
-	var details []string
 	for _, m := range slices.Concat(info.Members, info.Spares) {
 		problem := ""
 		if m.Problem != "" {
-			details = append(details, m.Problem)
-			problem = "see below"
+			problem = "see above"
 		}
 		t.row(info.Label(m.ID), m.Address, m.State, m.Replicas, m.Leaders, m.BuildVersion, m.Zone, problem)
-	}
-	for _, problem := range details {
-		t.row()
-		t.wrappedRow(fieldWidth, "Problem:", problem)
 	}
 }
 

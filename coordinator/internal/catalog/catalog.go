@@ -273,8 +273,13 @@ func (c *Catalog) Member(id NodeID) (Member, bool) {
 // Label names the member for people.
 func (m Member) Label() string { return cmp.Or(m.Name, fmt.Sprint("node ", m.ID)) }
 
-// Label names one or more nodes, in a form that the flags of palisadectl accept.
-func (c *Catalog) Label(nodes ...NodeID) string { return labels(c.Members, nodes...) }
+// Label names one or more nodes, in a form that the flags of palisadectl accept. c may be nil.
+func (c *Catalog) Label(nodes ...NodeID) string {
+	if c == nil {
+		return labels(nil, nodes...)
+	}
+	return labels(c.Members, nodes...)
+}
 
 // labels joins the names of nodes with commas. A name that several members share is followed by the node's ID.
 // So is a number, which palisadectl would take for an ID.

@@ -263,10 +263,16 @@ type Cluster struct {
 	Recovering bool                           `cbor:"7,keyasint,omitzero"`  // in the recovery wait, until the old cluster's leases have ended
 	Members    map[statemachine.NodeID]string `cbor:"8,keyasint,omitzero"`  // addresses
 	Stores     map[statemachine.NodeID]string `cbor:"9,keyasint,omitzero"`  // store IDs; one changes when its member is replaced
+	Names      map[statemachine.NodeID]string `cbor:"15,keyasint,omitzero"` // see Label
 	Placement  []Placement                    `cbor:"10,keyasint,omitzero"` // indexed by group - 1
 
 	// Policy is the one that applies to the receiver, or nil. It can change within a Version.
 	Policy *policy.Policy `cbor:"12,keyasint,omitzero"`
+}
+
+// Label names a member for people, as catalog.Catalog.Label does.
+func (c Cluster) Label(node statemachine.NodeID) string {
+	return catalog.Member{ID: node, Name: c.Names[node]}.Label()
 }
 
 // Placement lists the members that have a replica of a group.

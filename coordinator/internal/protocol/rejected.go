@@ -1,6 +1,7 @@
 package protocol
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 )
@@ -32,6 +33,7 @@ const (
 // PeerRejectedError describes a rejected handshake to an operator.
 type PeerRejectedError struct {
 	Peer    uint64 // the node ID that the peer reported, or 0
+	Name    string // of that node, if known
 	Address string // the address that was dialed, if any
 	ByPeer  bool   // true if the peer rejected this process, false for the reverse
 	Reason  string // the kind of problem, such as ReasonCertificate
@@ -40,10 +42,7 @@ type PeerRejectedError struct {
 }
 
 func (e *PeerRejectedError) Error() string {
-	peer := "peer"
-	if e.Peer != 0 {
-		peer = fmt.Sprintf("node %d", e.Peer)
-	}
+	peer := cmp.Or(e.Name, "peer")
 	if e.Address != "" {
 		peer += " at " + e.Address
 	}

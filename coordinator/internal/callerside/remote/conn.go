@@ -224,7 +224,7 @@ func (c *Conn) RequestCredit(group statemachine.GroupID, onCredit func(protocol.
 // Accepting implements protocol.Member. It reflects the member's last response.
 func (c *Conn) Accepting() error {
 	if c.lowDisk.Load() {
-		return fmt.Errorf("node %d: %w", c.Node, protocol.ErrDiskSpace)
+		return fmt.Errorf("%s: %w", c.Label(), protocol.ErrDiskSpace)
 	}
 	return nil
 }
@@ -283,10 +283,10 @@ func (c *Conn) call(ctx context.Context, semaphore chan struct{}, r wire.Request
 	select {
 	case response := <-responses:
 		if response.OverQuota {
-			return wire.Response{}, fmt.Errorf("%w on node %d: %s", protocol.ErrOverQuota, c.Node, response.Error)
+			return wire.Response{}, fmt.Errorf("%w on %s: %s", protocol.ErrOverQuota, c.Label(), response.Error)
 		}
 		if response.Error != "" {
-			return wire.Response{}, fmt.Errorf("node %d: %s", c.Node, response.Error)
+			return wire.Response{}, fmt.Errorf("%s: %s", c.Label(), response.Error)
 		}
 		return response, nil
 	case <-ctx.Done():
@@ -459,3 +459,6 @@ func (c *Conn) deliver(r *wire.Response) {
 		responses <- *r // has room, because this is the only send
 	}
 }
+
+// Label names the member for people. One that has been removed is known only by its address.
+func (c *Conn) Label() string { return cmp.Or(c.Cluster.Names[c.Node], c.Address) }

@@ -176,14 +176,17 @@ func (rt *Route) use(t target) {
 		old.cancel()
 		old.Detach(rt.Group)
 		if wasLocal && rt.canUseLocal() {
-			rt.r.cfg.Logger.Warn("local replica cannot serve requests; using another member", "group", rt.Group, "member", t.node)
+			rt.r.cfg.Logger.Warn("local replica cannot serve requests; using another member", "group", rt.Group, "member", rt.Label(t.node))
 		} else if rt.ready.Load() {
-			rt.r.cfg.Logger.Info("switched member", "group", rt.Group, "member", t.node)
+			rt.r.cfg.Logger.Info("switched member", "group", rt.Group, "member", rt.Label(t.node))
 		}
 		defer rt.r.cfg.OnChange()
 	}
 	rt.setReady(true)
 }
+
+// Label names a member for people. It takes no lock, so a Sink may call it.
+func (rt *Route) Label(node statemachine.NodeID) string { return rt.r.latest.Load().Label(node) }
 
 // selectTarget makes t the current target.
 func (rt *Route) selectTarget(t target) {

@@ -94,6 +94,6 @@ func (r *Router) follow(ctx context.Context, address string, id catalog.ClusterI
 }
 
 func (r *Router) otherClusterError(conn *remote.Conn) error {
-	return fmt.Errorf("%w: node %d is in cluster %v of generation %d, but this process uses cluster %v of generation %d",
-		protocol.ErrClusterChanged, conn.Node, conn.Cluster.ID, conn.Cluster.Generation, r.cluster.ID, r.cluster.Generation)
+	return fmt.Errorf("%w: %s is in cluster %v of generation %d, but this process uses cluster %v of generation %d",
+		protocol.ErrClusterChanged, conn.Label(), conn.Cluster.ID, conn.Cluster.Generation, r.cluster.ID, r.cluster.Generation)
 }

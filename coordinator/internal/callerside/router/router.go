@@ -463,7 +463,7 @@ func (r *Router) Peers() (peers []protocol.Peer) {
 	defer r.mu.Unlock()
 	for _, id := range slices.Sorted(maps.Keys(r.members)) {
 		m := r.members[id]
-		peers = append(peers, protocol.Peer{Node: id, Address: m.address, Reachable: m.conn != nil, Err: m.err})
+		peers = append(peers, protocol.Peer{Node: id, Name: r.latest.Load().Names[id], Address: m.address, Reachable: m.conn != nil, Err: m.err})
 	}
 	for _, address := range slices.Sorted(maps.Keys(r.seeds)) {
 		if err := r.seeds[address]; r.reportsSeed(err) {
@@ -502,7 +502,7 @@ func (r *Router) connect(ctx context.Context, id statemachine.NodeID) (*remote.C
 		m := r.members[id]
 		if m == nil {
 			r.mu.Unlock()
-			return nil, fmt.Errorf("node %d is not a member", id)
+			return nil, errors.New("the member has left the cluster")
 		}
 		conn := m.conn
 		changed := r.changed.Next()
@@ -548,7 +548,7 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 	start := time.Now()
 	reached, err := r.dial(r.ctx, address)
 	if err == nil && reached != id {
-		err = fmt.Errorf("address belongs to node %d", reached)
+		err = fmt.Errorf("address belongs to %s", r.latest.Load().Label(reached))
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -597,12 +597,20 @@ func (r *Router) logFailure(address string, previous, err error, lasting bool) {
 	if r.cfg.Local != nil || r.ctx.Err() != nil {
 		return
 	}
+	log := r.cfg.Logger
+	if cluster := r.latest.Load(); cluster != nil {
+		for id := range cluster.Members {
+			if cluster.Members[id] == address {
+				log = r.cfg.Logger.With("member", cluster.Label(id))
+			}
+		}
+	}
 	became := func(target error) bool { return errors.Is(err, target) && !errors.Is(previous, target) }
 	switch {
 	case lasting || became(transport.ErrRejected) || became(catalog.ErrPermissionDenied) || became(protocol.ErrClusterChanged):
-		r.cfg.Logger.Warn("cannot reach member", "address", address, "cause", err)
+		log.Warn("cannot reach member", "address", address, "cause", err)
 	case previous == nil:
-		r.cfg.Logger.Info("no connection to member", "address", address, "cause", err)
+		log.Info("no connection to member", "address", address, "cause", err)
 	}
 }
 
@@ -636,11 +644,11 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	_, listed := c.Members[conn.Node]
 	switch {
 	case !listed:
-		return false, fmt.Errorf("node %d was removed", conn.Node)
+		return false, fmt.Errorf("%s was removed", conn.Label())
 	case !r.Connected():
 		r.denial.Store(nil) // before WaitConnected can return
 		r.initLocked(c, target{conn, conn.Node})
-		r.cfg.Logger.Info("connected to cluster", "member", conn.Node, "cluster_id", c.ID.String(), "generation", c.Generation)
+		r.cfg.Logger.Info("connected to cluster", "member", conn.Label(), "cluster_id", c.ID.String(), "generation", c.Generation)
 	case c.ID != r.cluster.ID || c.Groups != r.cluster.Groups:
 		return false, r.otherClusterError(conn)
 	case c.Version > r.latest.Load().Version, !reflect.DeepEqual(c.Policy, r.Policy()):
@@ -649,7 +657,7 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	m := r.members[conn.Node]
 	switch {
 	case m == nil || c.Stores[conn.Node] != r.latest.Load().Stores[conn.Node]:
-		return false, fmt.Errorf("node %d was removed or replaced", conn.Node)
+		return false, fmt.Errorf("%s was removed or replaced", conn.Label())
 	case m.conn != nil && m.conn.Expiring():
 		m.conn.Close() // its routes continue on conn; see Route.useReplacement
 	case m.conn != nil:

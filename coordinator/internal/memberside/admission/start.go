@@ -124,20 +124,20 @@ func (v View) CheckStart(c Candidate) Decision {
 		return Decision{Rejected: v.checkHistory(c, recorded)}
 	}
 	if p.Duplicate != c.Start() {
-		rejected := Reject(protocol.CodeUnconfirmed, "node %d has started again, but the stream to its previous process is still open", c.Node)
+		rejected := Reject(protocol.CodeUnconfirmed, "%s has started again, but the stream to its previous process is still open", v.label(c.Node))
 		return Decision{Rejected: rejected, Probe: true}
 	}
-	return Decision{Rejected: RejectDuplicate(c.Node, p.Address)}
+	return Decision{Rejected: RejectDuplicate(v.label(c.Node), p.Address)}
 }
 
 // checkHistory rejects c unless it descends from the recorded start, and has not run together with copies.
 func (v View) checkHistory(c Candidate, recorded datadir.Start) *transport.RejectedError {
 	if !c.follows(recorded) {
-		return Reject(protocol.CodeStaleDataDir, "node %d runs from an old copy of its data directory: it has incarnation %d, and another process has run as incarnation %d",
-			c.Node, c.Incarnation, recorded.Incarnation)
+		return Reject(protocol.CodeStaleDataDir, "%s runs from an old copy of its data directory: it has incarnation %d, and another process has run as incarnation %d",
+			v.label(c.Node), c.Incarnation, recorded.Incarnation)
 	}
 	if c.Records == nil {
-		return Reject(protocol.CodeUnconfirmed, "node %d has restarted, and has not sent a report yet", c.Node)
+		return Reject(protocol.CodeUnconfirmed, "%s has restarted, and has not sent a report yet", v.label(c.Node))
 	}
 	// The rest concerns a store that has run together with copies of other stores:
 	//
@@ -156,7 +156,7 @@ func (v View) checkHistory(c Candidate, recorded datadir.Start) *transport.Rejec
 		return nil
 	}
 	if c.contradicts(v.Self) {
-		return Reject(protocol.CodeDiverged, "the data directory of node %d has run together with a copy of node %d", c.Node, v.State.Node)
+		return Reject(protocol.CodeDiverged, "the data directory of %s has run together with a copy of %s", v.label(c.Node), v.label(v.State.Node))
 	}
 	return v.checkRecords(c)
 }
@@ -177,11 +177,13 @@ func (v View) checkRecords(c Candidate) *transport.RejectedError {
 	}
 	for _, node := range slices.Sorted(maps.Keys(running)) {
 		if c.contradicts(running[node]) {
-			return Reject(protocol.CodeUnconfirmed, "node %d has run together with another process of node %d", c.Node, node)
+			return Reject(protocol.CodeUnconfirmed, "%s has run together with another process of %s", v.label(c.Node), v.label(node))
 		}
 	}
 	return nil
 }
+
+func (v View) label(node catalog.NodeID) string { return v.State.Catalog.Label(node) }
 
 // prevailsOver reports whether this node may disregard a claim of node that it runs from a copy. It may if an
 // earlier process of node has accepted it, and it has a quorum that does not include node.
@@ -198,7 +200,7 @@ func Reject(code transport.Code, format string, args ...any) *transport.Rejected
 	return &transport.RejectedError{Code: code, Reason: err.Error(), Err: err}
 }
 
-// RejectDuplicate returns the rejection of a second process of node. The first runs at address.
-func RejectDuplicate(node catalog.NodeID, address string) *transport.RejectedError {
-	return Reject(protocol.CodeDuplicateNode, "node %d is already running at %s, with a copy of the same data directory", node, address)
+// RejectDuplicate returns the rejection of a second process of the named member. The first runs at address.
+func RejectDuplicate(name, address string) *transport.RejectedError {
+	return Reject(protocol.CodeDuplicateNode, "%s is already running at %s, with a copy of the same data directory", name, address)
 }

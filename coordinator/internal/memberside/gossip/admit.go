@@ -49,7 +49,7 @@ func (g *Gate) checkStart(c admission.Candidate) *transport.RejectedError {
 			return true
 		})
 		if err != nil {
-			g.cfg.Logger.Error("cannot persist peer record", "peer", c.Node, "err", err)
+			g.cfg.Logger.Error("cannot persist peer record", "peer", g.Label(c.Node), "err", err)
 			return admission.Reject(protocol.CodeStorage, "cannot persist peer record: %w", err)
 		}
 	}
@@ -57,7 +57,7 @@ func (g *Gate) checkStart(c admission.Candidate) *transport.RejectedError {
 		rejected := *failure // the caller may modify it
 		return &rejected
 	}
-	return admission.Reject(protocol.CodeFailed, "node %d has stopped", g.node)
+	return admission.Reject(protocol.CodeFailed, "the member has stopped")
 }
 
 // checkNewStart returns the rejection of admission.View.CheckStart, and starts the exchange that it asks for.
@@ -72,7 +72,7 @@ func (g *Gate) checkNewStart(s datadir.State, c admission.Candidate) *transport.
 		wait.Notify(p.wakeup)
 	}
 	if d.Rejected != nil && d.Rejected.Code == protocol.CodeDuplicateNode && g.logLimit.Allow() {
-		g.cfg.Logger.Warn("refused a second process with a member's data directory", "peer", c.Node, "running_at", p.address)
+		g.cfg.Logger.Warn("refused a second process with a member's data directory", "peer", g.Label(c.Node), "running_at", p.address)
 	}
 	return d.Rejected
 }
@@ -103,7 +103,7 @@ func (g *Gate) checkPreviousAddress(address string) {
 	other, err := seeds.Client{Endpoint: g.cfg.Endpoint}.Ask(g.ctx, address, seeds.Question{})
 	running := err == nil && !other.Report.Failed
 	if running && other.Report.Store == g.cfg.Identity.State().Store && other.BootID != g.cfg.Identity.BootID {
-		rejected := admission.RejectDuplicate(g.node, address)
+		rejected := admission.RejectDuplicate(g.Label(g.node), address)
 		rejected.ByPeer = true
 		rejected.Peer = transport.Identity{Node: uint64(g.node)}
 		rejected.Address = address

@@ -104,7 +104,7 @@ func (g *Gate) dial(ctx context.Context, p *peer) (_ *transport.Stream, address 
 			if address != p.address {
 				continue
 			}
-			err = about(reached, address, admission.Reject(protocol.CodeAddress, "address %s of node %d leads to node %d", address, p.node, reached))
+			err = about(reached, address, admission.Reject(protocol.CodeAddress, "address %s of %s leads to another process", address, g.Label(p.node)))
 		}
 		if !errors.Is(failure, transport.ErrRejected) && (address == p.address || errors.Is(err, transport.ErrRejected)) {
 			failure = err

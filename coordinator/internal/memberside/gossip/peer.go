@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -64,6 +65,7 @@ type peer struct {
 	listed     string             // address in the catalog, at the last Publish
 	cancelDial context.CancelFunc // ends the latest call of Gate.dial; nil before the first
 	redial     bool               // close the stream and dial again; see observeRequest
+	name       string             // the last that it reported; the catalog has none for a spare
 	state      peerState
 	report     catalog.Report           // from the last response
 	dialError  string                   // likewise; see message.DialError
@@ -201,6 +203,7 @@ func (g *Gate) record(p *peer, state peerState, address string, report catalog.R
 	p.address = address
 	p.state = state
 	p.report = report
+	p.name = cmp.Or(report.Name, p.name)
 	p.err = err
 	p.finished = p.started
 	p.rejected = rejected
@@ -216,15 +219,16 @@ func (g *Gate) record(p *peer, state peerState, address string, report catalog.R
 	// the refusal of the next start.
 	needsAttention := rejected != nil && rejected.Code != protocol.CodeFailed && rejected.Code != protocol.CodeUnconfirmed
 	log := g.cfg.Logger
+	name := cmp.Or(p.name, g.Label(p.node))
 	switch {
 	case err == nil && p.logged != "":
 		p.logged = ""
-		log.Info("peer connection restored", "peer", p.node, "address", address)
+		log.Info("peer connection restored", "peer", name, "address", address)
 	case needsAttention && p.logged != fmt.Sprint(rejected.Code, rejected.ByPeer):
 		p.logged = fmt.Sprint(rejected.Code, rejected.ByPeer)
-		log.Warn("peer handshake rejected", "peer", p.node, "address", address, "err", err)
+		log.Warn("peer handshake rejected", "peer", name, "address", address, "err", err)
 	case err != nil && p.logged == "" && time.Since(p.failing) >= unreachableLogDelay:
 		p.logged = "unreachable"
-		log.Warn("peer unreachable", "peer", p.node, "address", address, "err", err)
+		log.Warn("peer unreachable", "peer", name, "address", address, "err", err)
 	}
 }

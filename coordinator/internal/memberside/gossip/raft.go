@@ -38,7 +38,7 @@ func (g *Gate) admit(peer transport.Identity, data []byte) (admission.Introducti
 	}
 	node := catalog.NodeID(peer.Node)
 	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, in.Store) {
-		return in, admission.Reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", in.Store, node)
+		return in, admission.Reject(protocol.CodeDirectory, "data directory %s is not in the catalog", in.Store)
 	}
 	if rejected := g.checkStart(admission.Candidate{Node: node, Introduction: in}); rejected != nil {
 		return in, rejected
@@ -64,7 +64,7 @@ func (g *Gate) DialRaft(ctx context.Context, address, service string) (_ *transp
 	reached := catalog.NodeID(stream.Peer().Node)
 	_, rejected := g.admit(stream.Peer(), reply)
 	if expected, _ := g.Resolve(reached); rejected == nil && expected != address {
-		rejected = admission.Reject(protocol.CodeAddress, "address %s now leads to node %d", address, reached)
+		rejected = admission.Reject(protocol.CodeAddress, "address %s now leads to %s", address, g.Label(reached))
 	}
 	if rejected != nil {
 		stream.Close()
@@ -102,7 +102,7 @@ func (g *Gate) ServeRaft(request *transport.Request) {
 		}
 		if err := g.deliver(from, stream, request.Service, frame); err != nil {
 			if !errors.Is(err, transport.ErrClosed) && g.logLimit.Allow() {
-				g.cfg.Logger.Warn("closed a peer's stream", "peer", request.Peer.Node, "service", request.Service, "err", err)
+				g.cfg.Logger.Warn("closed a peer's stream", "peer", g.Label(catalog.NodeID(request.Peer.Node)), "service", request.Service, "err", err)
 			}
 			return
 		}

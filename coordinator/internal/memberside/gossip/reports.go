@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -114,12 +115,15 @@ func (g *Gate) Resolve(node catalog.NodeID) (string, error) {
 	p := g.peers[node]
 	switch {
 	case p == nil:
-		return "", fmt.Errorf("node %d is not a peer", node)
+		return "", fmt.Errorf("%s is not a peer", g.Label(node))
 	case p.displaced:
-		return "", fmt.Errorf("another member has taken the address %s of node %d", p.address, node)
+		return "", fmt.Errorf("another member has taken the address %s of %s", p.address, g.Label(node))
 	}
 	return p.address, nil
 }
+
+// Label names a member for people. It takes no lock.
+func (g *Gate) Label(node catalog.NodeID) string { return g.cfg.Identity.State().Catalog.Label(node) }
 
 // Unreachable reports whether a node is known to be unable to take part in Raft.
 func (g *Gate) Unreachable(node catalog.NodeID) bool {
@@ -151,7 +155,7 @@ func (g *Gate) Peers() (all []protocol.Peer) {
 	for _, node := range slices.Sorted(maps.Keys(g.peers)) {
 		p := g.peers[node]
 		m, _ := s.Catalog.Member(node)
-		all = append(all, protocol.Peer{Node: node, Name: m.Name, Address: p.address, Reachable: p.state == peerConnected, Listed: g.cfg.Seeds.leadTo(p.address), Err: p.err})
+		all = append(all, protocol.Peer{Node: node, Name: cmp.Or(m.Name, p.name), Address: p.address, Reachable: p.state == peerConnected, Listed: g.cfg.Seeds.leadTo(p.address), Err: p.err})
 	}
 	return all
 }

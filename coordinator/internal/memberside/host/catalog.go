@@ -163,16 +163,20 @@ func (cs *catalogStore) logChanges(old, s datadir.State) {
 	}
 	for _, ch := range s.Catalog.Changes {
 		if !old.Catalog.Includes(ch) {
-			cs.log.Info("membership change committed", "op", ch.Op, "member", ch.Node, "size", s.Catalog.Size, "by", ch.By)
+			log := cs.log
+			if ch.Node != 0 {
+				log = log.With("member", old.Catalog.Label(ch.Node))
+			}
+			log.Info("membership change committed", "op", ch.Op, "size", s.Catalog.Size, "by", ch.By)
 		}
 	}
 	for _, r := range s.Catalog.AutoRepair.Recent {
 		switch {
 		case r.Version <= old.Catalog.Version:
 		case r.Kind == catalog.RepairHandover:
-			cs.log.Info("handover committed", "member", r.Node, "reason", r.Reason)
+			cs.log.Info("handover committed", "reason", r.Reason)
 		default:
-			cs.log.Warn("automatic repair committed", "action", r.Kind, "member", r.Node, "reason", r.Reason)
+			cs.log.Warn("automatic repair committed", "action", r.Kind, "reason", r.Reason)
 		}
 	}
 	if !old.Admitted() && s.Admitted() {

@@ -150,7 +150,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if cfg.Env.Gauge == nil {
 		cfg.Env.Gauge = datadir.FreeBytes
 	}
-	h := &Host{cfg: &cfg, storage: pebbleutil.NewLatch(), log: cfg.Logger.With("node", cfg.Node)}
+	h := &Host{cfg: &cfg, storage: pebbleutil.NewLatch(), log: cfg.Logger.With("node", cfg.Name)}
 	h.policies = newPolicyFile(cfg.PolicyFile, protocol.MinTTL(cfg.ElectionTimeout), h.log)
 	h.shortage = raftdir.NewShortageWaiter(h.log)
 	h.address = gossip.NewAddress(cfg.Advertise, cfg.Listen)

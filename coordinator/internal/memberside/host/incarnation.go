@@ -205,6 +205,7 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		MachineVersion:  cfg.Env.MachineVersion,
 		Dir:             filepath.Join(in.id.Path, datadir.RaftDir),
 		Resolve:         in.gate.Resolve,
+		Label:           in.gate.Label,
 		Address:         cmp.Or(cfg.Advertise, cfg.Listen),
 		Unreachable:     in.gate.Unreachable,
 		DetectSlow:      !cfg.Env.DisableLeaderBalancing,

@@ -136,16 +136,17 @@ func (r *reconciler) reconfigure(ctx context.Context, g catalog.Group, leader ca
 	if step.Action == "" {
 		return
 	}
+	member := r.gate.Label(step.Replica.Node()) // the step may remove it
 	r.cfg.Env.OnStep(string(step.Action))
 	if err := r.node.Reconfigure(ctx, r.group, step, m.Index); err != nil {
-		r.log.Debug("cannot reconfigure group", "group", r.group, "step", step.Action, "member", step.Replica.Node(), "cause", err)
+		r.log.Debug("cannot reconfigure group", "group", r.group, "step", step.Action, "member", member, "cause", err)
 		if step.Action == catalog.StepDown {
 			wait.Sleep(ctx, r.cfg.ElectionTimeout) // each attempt can pause the group
 		}
 		return
 	}
 	r.cfg.Env.AfterStep(string(step.Action))
-	r.log.Info("reconfigured group", "group", r.group, "step", step.Action, "member", step.Replica.Node())
+	r.log.Info("reconfigured group", "group", r.group, "step", step.Action, "member", member)
 	r.changed.Broadcast()
 }
 

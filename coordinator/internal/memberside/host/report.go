@@ -148,6 +148,7 @@ func (p *publisher) describe(c *catalog.Catalog) protocol.Cluster {
 	cluster := protocol.Cluster{
 		ID: c.ID, Origin: c.Origin, Generation: c.Generation, Groups: len(c.Groups), ElectionTimeout: p.cfg.ElectionTimeout, MaxTTL: c.MaxTTL,
 		Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Stores: map[statemachine.NodeID]string{},
+		Names: map[statemachine.NodeID]string{},
 	}
 	for _, m := range c.Members {
 		address, _ := p.gate.Resolve(m.ID)
@@ -155,6 +156,7 @@ func (p *publisher) describe(c *catalog.Catalog) protocol.Cluster {
 			address = p.reporter.address.String()
 		}
 		cluster.Members[m.ID] = cmp.Or(address, m.Address)
+		cluster.Names[m.ID] = c.Label(m.ID)
 		cluster.Stores[m.ID] = string(m.Store)
 	}
 	// A member cannot serve a replica that is in another store than the one that it runs from, so

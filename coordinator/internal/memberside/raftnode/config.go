@@ -41,6 +41,8 @@ type Config struct {
 	// Resolve returns a member's current address as host:port. It is called for
 	// every message and must not block.
 	Resolve func(statemachine.NodeID) (string, error)
+	// Label names a member in the log. It must not block.
+	Label func(statemachine.NodeID) string
 	// Address is this node's address for Dragonboat, which requires one. Peers use Resolve instead.
 	Address string
 	// Network carries Raft messages and authenticates their sender.

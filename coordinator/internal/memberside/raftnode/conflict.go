@@ -146,7 +146,7 @@ func (r *replica) conflictsWith(peer catalog.ReplicaID) bool {
 func (r *replica) recordConflict(peer catalog.ReplicaID, index uint64) {
 	if _, known := r.conflicts.LoadOrStore(peer, true); !known {
 		r.log.Error("a peer's log conflicts with committed entries; a member has lost data or runs from a copy; see `palisadectl status`",
-			"group", r.group, "peer", peer.Node(), "index", index)
+			"group", r.group, "peer", r.label(peer.Node()), "index", index)
 		r.onChange()
 	}
 }

@@ -30,6 +30,7 @@ type replica struct {
 	// ctx ends when Dragonboat has closed the replica or the Node closes.
 	ctx      context.Context
 	log      *slog.Logger
+	label    func(statemachine.NodeID) string
 	onChange func() // see Config.OnChange
 
 	// applying times stateMachine.Update and PrepareSnapshot, to detect a slow or stalled apply loop.
@@ -75,6 +76,7 @@ func newReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Rep
 		id:        id,
 		ctx:       ctx,
 		log:       cfg.Logger,
+		label:     cfg.Label,
 		onChange:  cfg.OnChange,
 		leader:    newLeaderView(id),
 		lag:       newLagMonitor(cfg.ElectionTimeout),

@@ -140,7 +140,7 @@ func (o *outgoingSnapshot) finish(last *raftpb.Chunk) {
 	}
 	o.disconnect()
 	cfg := &o.sender.cfg
-	log := cfg.Logger.With("group", o.replica.group, "member", o.follower.id.Node(), "bytes", last.FileSize, "duration", time.Since(o.start))
+	log := cfg.Logger.With("group", o.replica.group, "member", cfg.Label(o.follower.id.Node()), "bytes", last.FileSize, "duration", time.Since(o.start))
 	if o.err == nil {
 		log.Info("sent snapshot")
 		o.follower.snapshotBackoff = wait.Backoff{}

@@ -33,11 +33,14 @@ func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 		result, err = c.s.describe(ctx, r.Admin.Stale)
 	case peer.Node != 0 || peer.Admin:
 		change.By = peer.String()
+		if peer.Node != 0 {
+			change.By = c.process.String() // a certificate does not name a member
+		}
 		result, err = c.s.replicas.Admin(ctx, protocol.AdminRequest{Change: change})
 	default:
 		result.Refused = &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: peer.String() + " cannot change the membership: use an admin certificate"}
 		if c.s.logLimit.Allow() {
-			c.s.logger.Warn("membership change denied", "member", change.Node, "by", peer.String())
+			c.s.logger.Warn("membership change denied", "op", change.Op, "by", peer.String())
 		}
 	}
 	if err == nil {

@@ -233,7 +233,7 @@ var (
 func (s *Server) log(c *serverConn, message string, cause error) {
 	peersFault := errors.Is(cause, wire.ErrProtocol) || errors.Is(cause, wire.ErrUnsupported) || errors.Is(cause, errLimit)
 	if peersFault && s.logLimit.Allow() {
-		s.logger.Warn(message, "client", c.process.Client, "instance", c.process.Instance, "peer", c.process.Node, "cause", cause)
+		s.logger.Warn(message, "client", c.process.Client, "instance", c.process.Instance, "cause", cause)
 	}
 }
 
