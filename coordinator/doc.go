@@ -6,6 +6,16 @@
 // call [Connect] to become a client, which needs no disk and links no storage engine. Both
 // have a [Coordinator], which the whole process should share.
 //
+// # Where to start
+//
+// Most programs need only these names:
+//
+//   - member.ConfigFromEnv and member.Run start and stop the process's [Coordinator].
+//   - observe.Install serves its probes, metrics and dashboard.
+//   - [Coordinator.Do] waits for a key, and calls a function with the [Lease].
+//   - [Coordinator.TryDo] does so only if the key is free.
+//   - sqlfence.Fence makes a database reject the transaction of a former holder.
+//
 // # Leases
 //
 // A lock is held as a [Lease], which the Coordinator renews in the background.

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"database/sql"
+	"log"
 
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/token/sqlfence"
@@ -23,4 +24,10 @@ func _(ctx context.Context, db *sql.DB) {
 	_, err = tx.ExecContext(ctx, `UPDATE report SET state = 'done'`)
 	check(err)
 	check(tx.Commit())
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
 }

@@ -1,72 +1,78 @@
-// Readme is the program shown in docs/getting-started.md. Create the certificates as
-// shown there, and run three copies in one directory, with -port 7401, 7402 and 7403.
+// Readme is the program shown in docs/getting-started.md, which says how to run it.
 package main
 
 import (
 	"context"
 	"database/sql"
-	"flag"
-	"fmt"
 	"log"
+	"net/http"
 	"os"
 	"os/signal"
+	"syscall"
+	"time"
 
-	_ "modernc.org/sqlite" // stands in for your database
+	_ "github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/observe"
 	"github.com/palisade-go/palisade/token/sqlfence"
-	"github.com/palisade-go/palisade/transport"
 )
 
-func transfer(ctx context.Context, c *coordinator.Coordinator, db *sql.DB, node string) {
-	locks, err := c.AcquireAll(ctx, []string{"alice", "bob"}) // all or none, without deadlock
-	check(err)
-	defer locks.Release(ctx)
-
-	tx, err := db.BeginTx(locks.Context(), nil) // canceled if the locks are lost
-	check(err)
-	for _, key := range locks.Keys() {
-		token, _ := locks.Token(key)
-		check(sqlfence.Fence(ctx, tx, sqlfence.SQLite, key, token)) // fails if a later holder has written
-		fmt.Println(node, "writes", key, "with token", token)
-	}
-	_, err = tx.ExecContext(ctx, `INSERT INTO transfers VALUES ('alice', 'bob', ?)`, node)
-	check(err)
-	check(tx.Commit())
-}
-
 func main() {
-	port := flag.String("port", "7401", "7401, 7402 or 7403")
-	flag.Parse()
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	defer stop()
-
-	node := "node-" + *port
-	c, err := member.Open(ctx, member.Config{
-		Dir:     "data/" + node,
-		Cluster: "demo",
-		Storage: member.Persistent,
-		Seeds:   []string{"127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"},
-		Listen:  "127.0.0.1:" + *port,
-		Groups:  4, // alice and bob are in different Raft groups, each with its own tokens
-		TLS:     transport.TLS{CAFile: "certs/ca.pem", CertFile: "certs/member.pem", KeyFile: "certs/member.key"},
-	})
-	check(err)
-	defer c.Close()
-
-	db, err := sql.Open("sqlite", "data/app.db?_pragma=busy_timeout(10000)")
-	check(err)
-	check(sqlfence.Migrate(ctx, db, sqlfence.SQLite)) // creates the fence tables
-	_, err = db.ExecContext(ctx, `CREATE TABLE IF NOT EXISTS transfers (payer, payee, node)`)
-	check(err)
-
-	transfer(ctx, c, db, node)
-	<-ctx.Done() // keep serving the cluster until Ctrl-C
-}
-
-func check(err error) {
+	db, err := sql.Open("pgx", os.Getenv("DATABASE_URL"))
 	if err != nil {
 		log.Fatal(err)
+	}
+	cfg, err := member.ConfigFromEnv()
+	if err != nil {
+		log.Fatal(err) // lists every invalid variable
+	}
+	handler := observe.Install(&cfg.Observers, observe.Options{}) // probes, metrics and the dashboard
+	go func() { log.Fatal(http.ListenAndServe(":8080", handler)) }()
+
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	err = member.Run(ctx, cfg, func(ctx context.Context, c *coordinator.Coordinator) error {
+		// Do not exit when the work fails. The other members need this one's vote.
+		for ctx.Err() == nil {
+			log.Print("work stopped: ", handler.RecordStale(work(ctx, c, db)))
+			time.Sleep(time.Second)
+		}
+		return nil
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+// work adds an entry every second, until that fails or ctx is done.
+func work(ctx context.Context, c *coordinator.Coordinator, db *sql.DB) error {
+	if err := sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL); err != nil {
+		return err
+	}
+	if _, err := db.ExecContext(ctx, `CREATE TABLE IF NOT EXISTS entries (number bigint PRIMARY KEY)`); err != nil {
+		return err
+	}
+	for {
+		err := c.Do(ctx, "entries", func(ctx context.Context, lease *coordinator.Lease) error {
+			tx, err := db.BeginTx(ctx, nil) // ctx is canceled if the lease is lost
+			if err != nil {
+				return err
+			}
+			defer tx.Rollback()
+			if err := sqlfence.Fence(ctx, tx, sqlfence.PostgreSQL, lease); err != nil {
+				return err
+			}
+			if _, err := tx.ExecContext(ctx, `INSERT INTO entries SELECT coalesce(max(number), 0) + 1 FROM entries`); err != nil {
+				return err
+			}
+			return tx.Commit()
+		})
+		if err != nil {
+			return err
+		}
+		log.Print("added an entry")
+		time.Sleep(time.Second)
 	}
 }

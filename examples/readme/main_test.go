@@ -1,11 +1,12 @@
 package main
 
 import (
+	"crypto/rand"
 	"database/sql"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -13,11 +14,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/testutil"
-	"github.com/palisade-go/palisade/transport/certs"
 )
 
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[1] == "-port" {
+	if len(os.Args) > 1 && os.Args[1] == "run-main" {
 		main()
 		return
 	}
@@ -35,34 +35,38 @@ func TestGettingStarted_ContainsProgram(t *testing.T) {
 	require.Contains(t, string(guide), program)
 }
 
-func TestGettingStarted_ThreeNodesWrite(t *testing.T) {
-	testutil.Integration(t) // uses fixed ports
-	self, err := os.Executable()
-	require.NoError(t, err)
-	dir := t.TempDir()
-	_, err = certs.Ensure(filepath.Join(dir, "certs"), certs.Request{Cluster: "demo", Member: true})
-	require.NoError(t, err)
-	var out testutil.Buffer
-	start := func(port string) {
-		cmd := exec.CommandContext(t.Context(), self, "-port", port)
-		cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &out, &out
-		require.NoError(t, cmd.Start())
-		t.Cleanup(func() { _ = cmd.Wait() })
+func TestGettingStarted_WritesAndStops(t *testing.T) {
+	testutil.Integration(t) // uses a fixed port
+	database := os.Getenv("PALISADE_POSTGRES")
+	if database == "" && os.Getenv("CI") == "" {
+		t.Skip("needs the connection string of a PostgreSQL server in PALISADE_POSTGRES")
 	}
-
-	start("7401")
-	require.EventuallyWithT(t, func(t *assert.CollectT) {
-		assert.Regexp(t, `waiting for the cluster.*127.0.0.1:7402`, out.String())
-	}, time.Minute, 50*time.Millisecond)
-
-	start("7402")
-	start("7403")
-	db, err := sql.Open("sqlite", filepath.Join(dir, "data", "app.db"))
+	db, err := sql.Open("pgx", database)
 	require.NoError(t, err)
 	defer db.Close()
-	require.EventuallyWithT(t, func(t *assert.CollectT) {
-		var nodes int
-		require.NoError(t, db.QueryRow(`SELECT count(DISTINCT node) FROM transfers`).Scan(&nodes), out.String())
-		assert.Equal(t, 3, nodes, out.String())
-	}, time.Minute, 50*time.Millisecond)
+	self, err := os.Executable()
+	require.NoError(t, err)
+	schema := "readme_" + strings.ToLower(rand.Text())
+
+	var out testutil.Buffer
+	cmd := exec.CommandContext(t.Context(), self, "run-main")
+	cmd.Env = []string{"DATABASE_URL=" + database, "PGOPTIONS=-c search_path=" + schema, "PALISADE_DIR=" + t.TempDir(), "PALISADE_SIZE=1"}
+	cmd.Stderr = &out
+	require.NoError(t, cmd.Start())
+	awaitLog := func(text string) {
+		require.EventuallyWithT(t, func(t *assert.CollectT) { assert.Contains(t, out.String(), text) }, time.Minute, 50*time.Millisecond)
+	}
+
+	awaitLog("work stopped") // the schema is missing, which must not end the process
+	_, err = db.Exec("CREATE SCHEMA " + schema)
+	require.NoError(t, err)
+	awaitLog("added an entry")
+	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
+	require.NoError(t, cmd.Wait(), out.String())
+
+	var fenced string
+	require.NoError(t, db.QueryRow("SELECT resource FROM "+schema+".palisade_fence").Scan(&fenced))
+	require.Equal(t, "entries", fenced)
+	_, err = db.Exec("DROP SCHEMA " + schema + " CASCADE")
+	require.NoError(t, err)
 }

@@ -10,7 +10,9 @@ name: ledger
 x-image: &image
   build:
     context: ../..
-    dockerfile: examples/service/Dockerfile
+    dockerfile: examples/deploy/Dockerfile
+    args:
+      MAIN: examples/service
   read_only: true
   cap_drop: [ALL]
 

@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"flag"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -96,7 +97,7 @@ func TestContainers_Kubernetes(t *testing.T) {
 	requireContainers(t)
 	arch := run(t, exec.Command("kubectl", "get", "nodes", "-o", "jsonpath={.items[0].status.nodeInfo.architecture}"))
 	image := *repository + ":" + uniqueName()
-	run(t, exec.Command("docker", "build", "--platform=linux/"+arch, "-f", serviceDir+"/Dockerfile", "-t", image, repoDir))
+	run(t, exec.Command("docker", "build", "--platform=linux/"+arch, "-f", deployDir+"/Dockerfile", "--build-arg=MAIN=examples/service", "-t", image, repoDir))
 	t.Cleanup(func() { run(t, exec.Command("docker", "rmi", image)) })
 	dir := t.TempDir()
 	run(t, exec.Command("env", "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+arch, "go", "build", "-o", dir, "./testdata/load"))
@@ -220,6 +221,7 @@ type namespace struct {
 	name        string
 	workload    string
 	image       string
+	dir         string // a copy of deployDir, with the secrets
 	databaseURL string
 	crashed     bool // crash has been called
 }
@@ -235,19 +237,17 @@ func newNamespace(t *testing.T, image string) *namespace {
 		n.kubectl("delete", "namespace", n.name, "--wait=false")
 	})
 
-	dir := t.TempDir()
-	_, err := certs.Ensure(dir, certs.Request{Cluster: "ledger", Member: true, Admins: []string{"operator"}})
+	n.dir = t.TempDir()
+	require.NoError(t, os.CopyFS(n.dir, os.DirFS(deployDir)))
+	_, err := certs.Ensure(n.dir+"/secrets", certs.Request{Cluster: "ledger", Member: true, Admins: []string{"operator"}})
 	require.NoError(t, err)
-	for secret, file := range map[string]string{"ledger-member-tls": dir + "/member", "ledger-admin-tls": dir + "/admin-operator"} {
-		n.kubectl("create", "secret", "generic", secret,
-			"--from-file=ca.crt="+dir+"/ca.pem", "--from-file=tls.crt="+file+".pem", "--from-file=tls.key="+file+".key")
-	}
 
 	password := rand.Text()
 	n.kubectl("wait", "--for=create", "serviceaccount/default")
 	n.kubectl("run", "postgres", "--image=postgres:17-alpine", "--env=POSTGRES_USER=ledger", "--env=POSTGRES_DB=ledger", "--env=POSTGRES_PASSWORD="+password)
 	n.kubectl("wait", "--for=condition=Ready", "pod/postgres", rolloutTimeout)
 	n.databaseURL = "user=ledger password=" + password + " host=" + n.kubectl("get", "pod/postgres", "-o", "jsonpath={.status.podIP}")
+	writeFile(t, n.dir+"/secrets/database-url", n.databaseURL)
 	return n
 }
 
@@ -268,12 +268,11 @@ func (n *namespace) query(sql string) *exec.Cmd {
 	return n.command("exec", "postgres", "--", "psql", "-U", "ledger", "-Atc", sql)
 }
 
-// apply applies the README's overlay, followed by testPatches and extra, and waits for the rollout. It omits
-// the objects that need cert-manager or the Prometheus Operator.
+// apply applies the overlay, followed by testPatches and extra, and waits for the rollout. It omits
+// the Namespace, whose policy would reject the database's pod.
 func (n *namespace) apply(extra string) {
-	dir := writeOverlay(n.t, testPatches+extra)
-	writeFile(n.t, filepath.Join(dir, "database-url"), n.databaseURL)
-	objects := parseManifests(n.t, run(n.t, exec.Command("kubectl", "kustomize", dir)))
+	writeFile(n.t, n.dir+"/kustomization.yaml", readFile(n.t, deployDir+"/kustomization.yaml")+testPatches+extra)
+	objects := parseManifests(n.t, run(n.t, exec.Command("kubectl", "kustomize", n.dir)))
 	var text strings.Builder
 	encoder := yaml.NewEncoder(&text)
 	for _, kind := range []string{"ConfigMap", "Secret", "Service", "NetworkPolicy", "PodDisruptionBudget", "Deployment", "StatefulSet"} {

@@ -1,6 +1,6 @@
 //go:build unix
 
-// Package deploytest checks the deployment files of examples/service.
+// Package deploytest checks the deployment files in examples/deploy.
 //
 // The tests that run them with Docker and on a Kubernetes cluster need the flag -containers; see
 // "What is tested" in the example's README. The others only read the files.
@@ -28,7 +28,8 @@ var update = flag.Bool("update", false, "regenerate prometheusrule.yaml")
 const (
 	repoDir    = "../.."
 	serviceDir = repoDir + "/examples/service"
-	baseDir    = serviceDir + "/kubernetes"
+	deployDir  = repoDir + "/examples/deploy"
+	baseDir    = deployDir + "/base"
 
 	waitTimeout  = 2 * time.Minute
 	pollInterval = 2 * time.Second
@@ -90,7 +91,7 @@ func start(t *testing.T, cmd *exec.Cmd) {
 
 func TestPrometheusRule_MatchesAlertRules(t *testing.T) {
 	const (
-		path   = baseDir + "/prometheusrule.yaml"
+		path   = deployDir + "/prometheus/prometheusrule.yaml"
 		header = `# Generated from docs/prometheus/palisade.rules.yml. To update it, run:
 #
 #     go test ./internal/deploytest -update

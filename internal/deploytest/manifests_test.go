@@ -7,9 +7,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"os"
-	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -23,7 +20,7 @@ const (
 	selectService = "--selector=app.kubernetes.io/component=member"
 
 	// statefulSet is the line of an overlay that selects the variant with volumes.
-	statefulSet = "components: [../examples/service/kubernetes/statefulset]\n"
+	statefulSet = "components: [statefulset]\n"
 )
 
 // A node is part of a YAML document. Its methods take a dotted path of keys and indexes, and return
@@ -108,28 +105,10 @@ func parseManifests(t *testing.T, text string) manifests {
 	}
 }
 
-// readmeYAML returns the block of YAML in the README that begins with the given comment.
-func readmeYAML(t *testing.T, comment string) string {
-	block := regexp.MustCompile("(?s)```yaml\n(# " + regexp.QuoteMeta(comment) + "\n.*?)```")
-	match := block.FindStringSubmatch(readFile(t, serviceDir+"/README.md"))
-	require.NotNil(t, match, "the README has no block that begins with %q", comment)
-	return match[1]
-}
-
-// writeOverlay writes the README's overlay, followed by extra, and returns its directory.
-func writeOverlay(t *testing.T, extra string) string {
-	root := t.TempDir()
-	require.NoError(t, os.CopyFS(filepath.Join(root, "examples/service/kubernetes"), os.DirFS(baseDir)))
-	dir := filepath.Join(root, "production")
-	writeFile(t, filepath.Join(dir, "kustomization.yaml"), readmeYAML(t, "production/kustomization.yaml")+extra)
-	writeFile(t, filepath.Join(dir, "database-url"), "postgres://user:password@host/database")
-	return dir
-}
-
 // The API server accepts a selector or a port name that matches nothing.
 func TestManifests_ReferencesResolve(t *testing.T) {
 	kustomization := parseManifests(t, readFile(t, baseDir+"/kustomization.yaml"))["Kustomization"][0]
-	var files []string
+	files := []string{readFile(t, deployDir+"/prometheus/podmonitor.yaml")}
 	for _, resource := range kustomization.list("resources") {
 		files = append(files, readFile(t, fmt.Sprint(baseDir, "/", resource.value)))
 	}

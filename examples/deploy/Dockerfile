@@ -1,17 +1,18 @@
-# One image for members, clients and palisadectl. Build it in the repository's root,
-# because this module's go.mod refers to the Palisade source there:
+# One image for your program and palisadectl. Build it in your module's root:
 #
-#     docker build -f examples/service/Dockerfile -t ledger .
+#     docker build -f deploy/Dockerfile -t ledger .
 
 FROM --platform=$BUILDPLATFORM golang:1.26-alpine AS build
 ARG TARGETARCH
+# The directory of your main package.
+ARG MAIN=.
 ENV CGO_ENABLED=0 GOARCH=$TARGETARCH
 WORKDIR /src
 COPY . .
 RUN mkdir -p /out/bin /out/volumes/data /out/volumes/certs
 RUN --mount=type=cache,target=/go/pkg/mod --mount=type=cache,target=/root/.cache/go-build \
-    go build -C examples/service -o /out/bin/service . && \
-    go build -o /out/bin/palisadectl ./coordinator/cmd/palisadectl
+    go build -C "$MAIN" -o /out/bin/service . && \
+    go build -o /out/bin/palisadectl github.com/palisade-go/palisade/coordinator/cmd/palisadectl
 
 # Both programs are static. Alpine adds wget for Compose's health checks, and sleep
 # and a shell for the palisadectl pod.

@@ -1,4 +1,4 @@
-# See ../README.md. An overlay sets the image and the Secret ledger-database. It may
+# The overlay in the parent directory sets the image and the Secrets. It may
 # change the namespace, but not add a name prefix or suffix: Kustomize would not update
 # the names in variables and Certificates.
 apiVersion: kustomize.config.k8s.io/v1beta1
@@ -13,12 +13,9 @@ labels:
 
 resources:
   - namespace.yaml
-  - certificates.yaml
   - members.yaml
   - palisadectl.yaml
   - networkpolicy.yaml
-  - podmonitor.yaml
-  - prometheusrule.yaml
 
 # The variables of the service and of palisadectl. Each mounts its own certificate on /tls.
 configMapGenerator:

@@ -1,0 +1,5 @@
+# Has cert-manager issue and renew the certificates.
+apiVersion: kustomize.config.k8s.io/v1alpha1
+kind: Component
+resources:
+  - certificates.yaml
