@@ -102,7 +102,7 @@ func (c *Coordinator) TryAcquireAll(ctx context.Context, keys []string, opts ...
 // finish a step after ctx is done, fn can use [Lease.Context] instead.
 //
 // Do returns the error from acquiring the key or from fn. If the lease was lost
-// before fn returned, the result also wraps [ErrLeaseLost], even if fn succeeded.
+// before fn returned, the result wraps [ErrLeaseLost], even if fn succeeded.
 // Do waits for the release as [Lease.Release] does, but does not report an
 // unconfirmed release as an error.
 //

@@ -26,7 +26,7 @@ var (
 	ErrLocked = errors.New("key is locked")
 
 	// ErrQueueFull means that Limits.MaxWaiters, Limits.MaxRequests, one of the
-	// members' ClientLimits or the rate of the client's policy was reached.
+	// members' ClientLimits or a limit of the client's policy was reached.
 	// It also means that the process already has 65,536 requests in the key's group.
 	ErrQueueFull error = catalog.ErrQueueFull
 
@@ -131,7 +131,7 @@ const (
 	OutcomeNotApplied
 
 	// OutcomeApplied means that the operation took effect despite the error. For Do
-	// and DoAll it means that the lease was acquired and the function was called.
+	// and its variants it means that the lease was acquired and the function was called.
 	OutcomeApplied
 )
 

@@ -174,7 +174,7 @@ func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.m
 // keys and all options except metadata and the wait timeout must match, or the call
 // fails with [ErrInvalid].
 //
-// Do and DoAll never share a lease, because they release it. Such calls with the same ID run one
+// Do and its variants never share a lease, because they release it. Such calls with the same ID run one
 // at a time, in no particular order, and each with a lease of its own. The next starts only once
 // the function has returned, even if its lease was lost. Using one ID for them and for another
 // acquire method at the same time fails with [ErrInvalid]. Deadlock detection does not see a call

@@ -41,7 +41,7 @@ type Config struct {
 	// Resolve returns a member's current address as host:port. It is called for
 	// every message and must not block.
 	Resolve func(statemachine.NodeID) (string, error)
-	// Label names a member in the log. It must not block.
+	// Label names a member in the log. It must not block. The default returns the ID.
 	Label func(statemachine.NodeID) string
 	// Address is this node's address for Dragonboat, which requires one. Peers use Resolve instead.
 	Address string

@@ -48,6 +48,9 @@ func Open(cfg Config) (*Node, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
+	if cfg.Label == nil {
+		cfg.Label = func(node statemachine.NodeID) string { return fmt.Sprint(node) }
+	}
 	if cfg.Gauge == nil {
 		cfg.Gauge = datadir.FreeBytes
 	}
