@@ -66,17 +66,17 @@ func TestAppendPeerErrors_QuotesOneErrorOfEachKind(t *testing.T) {
 		err := fmt.Errorf("dial %d: %w", node, context.DeadlineExceeded)
 		switch {
 		case node <= 3:
-			err = &protocol.PeerRejectedError{Peer: node, ByPeer: node == 1, Reason: "certificate", Detail: fmt.Sprint("detail ", node), Advice: "renew"}
+			err = &protocol.PeerRejectedError{Name: fmt.Sprint("host-", node), ByPeer: node == 1, Reason: "certificate", Detail: fmt.Sprint("detail ", node), Advice: "renew"}
 		case node == 4:
-			err = &protocol.PeerRejectedError{Peer: node, Reason: "protocol", Detail: "old", Advice: "upgrade"}
+			err = &protocol.PeerRejectedError{Name: fmt.Sprint("host-", node), Reason: "protocol", Detail: "old", Advice: "upgrade"}
 		case node == 5:
 			err = nil
 		}
 		peers = append(peers, protocol.Peer{Node: statemachine.NodeID(node), Name: fmt.Sprint("host-", node), Err: err})
 	}
 	err := appendPeerErrors(ErrUnavailable, peers)
-	require.EqualError(t, err, "unavailable; node 1 rejected this process (certificate): detail 1: renew (also host-2, host-3)"+
-		"; this process rejected node 4 (protocol): old: upgrade"+
+	require.EqualError(t, err, "unavailable; host-1 rejected this process (certificate): detail 1: renew (also host-2, host-3)"+
+		"; this process rejected host-4 (protocol): old: upgrade"+
 		"; cannot reach host-6, host-7, host-8 (+1 more): dial 6: context deadline exceeded")
 	require.ErrorIs(t, err, ErrPeerRejected)
 	require.NotErrorIs(t, err, context.DeadlineExceeded)

@@ -84,7 +84,8 @@ var (
 
 // Ready returns nil if this process can take locks in every group, through its own
 // replica or through another member. Otherwise the error wraps [ErrUnavailable] or
-// [ErrClosed], or [ErrPermissionDenied] on a client whose tenant is denied. Ready does not block.
+// [ErrClosed], or [ErrPermissionDenied] on a client whose tenant is denied, or [ErrInvalid] on one
+// whose TTL the cluster does not allow. Ready does not block.
 //
 // On a member, Ready also says whether the member counts towards the quorum. After Open,
 // and after the member has discarded its data, Ready fails until the cluster has accepted
@@ -148,7 +149,7 @@ func (c *Coordinator) readiness(explain func(cause error) error) error {
 	if health.CatchUpErr != nil {
 		return explain(health.CatchUpErr)
 	}
-	return nil
+	return c.checkTTL()
 }
 
 // noRouteError says why no member serves g. Only a member can count the running voters.

@@ -75,7 +75,7 @@ func (cl *call) policyError(reason statemachine.CommandRejectReason, d statemach
 	case statemachine.RejectedQueueFull:
 		if p := cl.group.view.router.Policy(); p.LimitsQueue(uint64(c.cfg.Limits.MaxWaiters)) {
 			d = statemachine.Denial{Right: statemachine.RightQueue, Limit: int64(p.MaxWaiters)}
-			return fmt.Errorf("%w: %v", ErrQueueFull, c.deniedError(d, cl.claims))
+			return fmt.Errorf("%w: %s", ErrQueueFull, policy.Explain(c.process.Client, d, cl.claims))
 		}
 	}
 	return nil

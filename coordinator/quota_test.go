@@ -22,7 +22,7 @@ func TestQuotaError(t *testing.T) {
 		"client app uses 0 of its quota of 500 bytes in this group: release leases, use shorter minimum holds, or raise the members' ClientLimits.MaxBytes": {
 			Resource: bytes, Tenant: app, Quota: 500, Limit: 1000,
 		},
-		"node 2 uses 400 of its quota of 500 bytes of minimum holds and lock-delays in this group: use shorter minimum holds, or raise the members' ClientLimits.MaxBytes": {
+		"this member uses 400 of its quota of 500 bytes of minimum holds and lock-delays in this group: use shorter minimum holds, or raise the members' ClientLimits.MaxBytes": {
 			Resource: bytes, Tenant: statemachine.Process{Node: 2}, Used: 400, Quota: 500, Limit: 1000,
 		},
 		"client faulty uses 500 of the group's 1000 bytes, which leaves a quota of 250 for client app" + askAdmin + "ClientLimits.MaxBytes": {

@@ -73,17 +73,25 @@ func (c *Coordinator) checkStarted() error {
 	if router := c.view().router; !router.Connected() {
 		return cmp.Or(router.Denied(), c.unavailable(errNotConnected))
 	}
-	// Connect could not compare the TTL with the cluster's limits. If it is outside them, every acquire
-	// fails, so the rollout must stop.
-	if c.host == nil && !c.usesDefaultTTL {
-		cluster, _ := c.view().router.Cluster()
-		var check setting.Checker
-		c.cfg.validateCommon(&check, cluster.ElectionTimeout, cluster.MaxTTL)
-		if err := errors.Join(check.Problems...); err != nil {
-			return fmt.Errorf("%w: %w", ErrInvalid, err)
-		}
+	if err := c.checkTTL(); err != nil {
+		return err
 	}
 	c.started.Store(true)
+	return nil
+}
+
+// checkTTL compares the TTL of a connected client with the cluster's limits, which Connect did not know. If it
+// is outside them, every acquire fails, so a rollout must stop.
+func (c *Coordinator) checkTTL() error {
+	if c.host != nil || c.usesDefaultTTL {
+		return nil
+	}
+	cluster, _ := c.view().router.Cluster()
+	var check setting.Checker
+	c.cfg.validateCommon(&check, cluster.ElectionTimeout, cluster.MaxTTL)
+	if err := errors.Join(check.Problems...); err != nil {
+		return fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
 	return nil
 }
 

@@ -78,8 +78,8 @@ func (e *StaleError) Error() string {
 	// to lock a key for each customer, and to use one resource name for all. Raising the tokens hides that
 	// only until the next write, and cannot be undone, so the text does not suggest it.
 	return fmt.Sprintf("%v: resource %s rejected token %s: highest accepted is %s "+
-		"(if the lease is still held, check that only one lock key protects this resource, because the tokens of different keys "+
-		"are not comparable; docs/fencing.md lists the other causes)", ErrStale, clip(e.Resource), e.Given, e.Highest)
+		"(if the lease is still held, check that only one lock key protects the resource; see docs/fencing.md)",
+		ErrStale, clip(e.Resource), e.Given, e.Highest)
 }
 
 // Unwrap returns [ErrStale].

@@ -58,6 +58,6 @@ func Example() {
 		fmt.Println("rejected:", rejected.Reason)
 	}
 	// Output:
-	// node 1: welcome; hello, worker
+	// member: welcome; hello, worker
 	// rejected: unknown service
 }

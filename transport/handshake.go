@@ -336,15 +336,15 @@ func (h *handshake) verify(m hello) *RejectedError {
 	self := h.endpoint.self
 	h.peer = m.identity()
 	if h.peer.Cluster != self.Cluster {
-		return h.reject(CodeCluster, "cluster name mismatch: %s has %.128q, %s has %.128q", h.peer, h.peer.Cluster, self, self.Cluster)
+		return h.reject(CodeCluster, "cluster name mismatch: the rejected side has %.128q, the other has %.128q", h.peer.Cluster, self.Cluster)
 	}
 	if err := h.authenticate(h.peer); err != nil {
 		return h.reject(CodeIdentity, "%w", err)
 	}
 	h.version = min(m.Version, h.endpoint.version)
 	if newer := max(m.Version, h.endpoint.version); newer-h.version > 1 {
-		return h.reject(CodeProtocol, "%s has protocol version %d and %s has %d: they may differ by at most 1",
-			h.peer, m.Version, self, h.endpoint.version)
+		return h.reject(CodeProtocol, "the rejected side has protocol version %d and the other has %d: they may differ by at most 1",
+			m.Version, h.endpoint.version)
 	}
 	return nil
 }

@@ -80,7 +80,7 @@ func TestHandshake_NegotiatesVersion(t *testing.T) {
 			}, version(c.listener))
 			stream, _, err := n.dialer(version(c.dialer)).Dial(t.Context(), listenerAddress, "", nil)
 			if c.want == 0 {
-				requireRejectedError(t, err, transport.CodeProtocol, fmt.Sprintf("node 2 has protocol version %d and node 1 has %d", c.dialer, c.listener))
+				requireRejectedError(t, err, transport.CodeProtocol, fmt.Sprintf("the rejected side has protocol version %d and the other has %d", c.dialer, c.listener))
 				return
 			}
 			require.NoError(t, err)
@@ -130,7 +130,7 @@ func TestHandshake_RejectionReachesBothSides(t *testing.T) {
 		{"expired listener", expired, normal, transport.CodeCertificate, false, alert, "has expired"},
 		{"dialer's key usage", normal, onlyFor(x509.ExtKeyUsageServerAuth), transport.CodeCertificate, true, "incompatible key usage", alert},
 		{"listener's key usage", onlyFor(x509.ExtKeyUsageClientAuth), normal, transport.CodeCertificate, false, alert, "incompatible key usage"},
-		{"other cluster", normal, otherCluster, transport.CodeCluster, true, "cluster name mismatch", `node 2 has "search", node 1 has "billing"`},
+		{"other cluster", normal, otherCluster, transport.CodeCluster, true, "cluster name mismatch", `the rejected side has "search", the other has "billing"`},
 		{"plaintext dialer", normal, plaintext, transport.CodeHandshake, true, "plaintext connection", "plaintext connection to a TLS listener"},
 		{"plaintext listener", plaintext, normal, transport.CodeHandshake, false, "TLS connection to a plaintext listener", "peer is not using TLS"},
 	} {
@@ -176,7 +176,7 @@ func TestHandshake_ServiceRejects(t *testing.T) {
 func TestRejectedError(t *testing.T) {
 	cause := errors.New("denied")
 	local := &transport.RejectedError{Peer: dialerID, Address: "b:7400", Reason: "denied", Err: cause}
-	require.EqualError(t, local, "transport: rejected node 2 at b:7400: denied")
+	require.EqualError(t, local, "transport: rejected member at b:7400: denied")
 	require.ErrorIs(t, local, cause)
 	require.EqualError(t, &transport.RejectedError{Address: "b:7400", ByPeer: true, Reason: "no"}, "transport: rejected by b:7400: no")
 }

@@ -2,6 +2,7 @@ package transport_test
 
 import (
 	"crypto/tls"
+	"fmt"
 	"net"
 	"strings"
 	"testing"
@@ -110,7 +111,7 @@ func TestIdentity_SharedCertificate(t *testing.T) {
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
 		shared := usingCredentials(n.credentials(memberID))
 		n.listener(func(r *transport.Request) {
-			_, _ = r.Accept([]byte(r.Peer.String() + " " + string(r.Data)))
+			_, _ = r.Accept(fmt.Appendf(nil, "node %d %s", r.Peer.Node, r.Data))
 		}, shared)
 		dialer := n.dialer(shared)
 		stream, reply, err := dialer.Dial(t.Context(), listenerAddress, "echo", []byte("secret"))

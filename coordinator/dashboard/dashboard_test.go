@@ -151,12 +151,12 @@ func TestDashboard_Overview(t *testing.T) {
 		require.EqualValues(t, 1, v.Node.ID)
 		require.Equal(t, 1, v.Node.Requests)
 		require.Len(t, v.Peers, 2)
-		require.Len(t, v.Groups, harness.Groups)
+		require.Len(t, v.Groups, member.DefaultGroups)
 		group := v.Groups[s.Group("busy")-1]
 		require.NotZero(t, group.Leader)
 		require.Equal(t, 3, group.Replica.Waiters)
 		require.Equal(t, 3, group.Running)
-		require.Equal(t, &totals{Groups: harness.Groups, Leases: countGroups(s, "busy", "also busy"), Waiters: 3, Keys: 2, Grants: uint64(v.Totals.Leases), Waits: 3}, v.Totals)
+		require.Equal(t, &totals{Groups: member.DefaultGroups, Leases: countGroups(s, "busy", "also busy"), Waiters: 3, Keys: 2, Grants: uint64(v.Totals.Leases), Waits: 3}, v.Totals)
 
 		require.Len(t, v.Leases.Rows, 2)
 		row := v.Leases.Rows[0]
@@ -165,8 +165,8 @@ func TestDashboard_Overview(t *testing.T) {
 		require.Equal(t, "node-2", row.Holder)
 		require.Equal(t, tok.String(), row.Token)
 		require.Equal(t, "an id", row.Request)
-		require.Equal(t, harness.ShortTTL.Seconds(), row.TTL)
-		require.Less(t, harness.ShortTTL.Seconds()/2, row.Remaining)
+		require.Equal(t, coordinator.DefaultTTL.Seconds(), row.TTL)
+		require.Less(t, coordinator.DefaultTTL.Seconds()/2, row.Remaining)
 		require.Empty(t, row.Meta)
 		require.Equal(t, []string{"node-3", "node-3", "node-1"}, []string{row.Queue[0].Process, row.Queue[1].Process, row.Queue[2].Process})
 		require.Equal(t, "also busy", s.view("?sort=key").Leases.Rows[0].Key)
@@ -274,7 +274,7 @@ func TestDashboard_ModesAndStates(t *testing.T) {
 
 		v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
 		require.Contains(t, v.Losses[0].Detail, "revoked by node-1: hung")
-		require.Equal(t, &totals{Groups: harness.Groups, Leases: 4, Waiters: 1, Keys: 5, Grants: 6, Waits: 1, Revocations: 1}, v.Totals)
+		require.Equal(t, &totals{Groups: member.DefaultGroups, Leases: 4, Waiters: 1, Keys: 5, Grants: 6, Waits: 1, Revocations: 1}, v.Totals)
 		require.Equal(t, hotKey{Key: "read", Requests: 4, Busy: 1}, v.Hot[0])
 		for path, want := range map[string][]string{
 			"":                             {">shared<", ">revoked<", ">2 of 5<", ">client job/2<", ">minimum hold<", "multi-key request of node-1"},
@@ -390,7 +390,7 @@ func TestDashboard_KeyPage(t *testing.T) {
 			require.Equal(t, linearizable, v.Linearizable)
 			require.True(t, v.InUse)
 			require.Equal(t, "node-2", v.Holder)
-			require.Equal(t, harness.ShortTTL.Seconds(), v.TTL)
+			require.Equal(t, coordinator.DefaultTTL.Seconds(), v.TTL)
 			require.Equal(t, "shown", v.Meta)
 			require.Equal(t, s.Group("busy"), v.Group)
 			require.Len(t, v.Queue, 2)

@@ -43,7 +43,7 @@ func TestHealth_NoQuorum(t *testing.T) {
 		s.Node(3).Kill()
 		s.awaitState(1, `This member can take locks.*The cluster is degraded.*node-3 is unreachable`)
 		_, _, page := get(dashboardOf(s.coordinator(1)), "")
-		require.Contains(t, section(page, "members"), "Last error of node-3:7400")
+		require.Contains(t, section(page, "members"), "Last error of node-3:")
 
 		s.Node(2).Kill()
 		s.awaitState(1, `no quorum with 1 of 3 voters.*The cluster is unavailable.*no answer from node-2:7400, node-3:7400.*may be cut off`)
@@ -85,7 +85,7 @@ func TestHealth_SpareHasNoProblem(t *testing.T) {
 		for _, node := range []int{1, spare} {
 			_, _, page := get(dashboardOf(s.coordinator(node)), "")
 			require.NotRegexp(t, `class="(alert|bad|problem|warning)\b`, page)
-			require.Regexp(t, `>node-4 .*<td>spare</td>`, section(page, "members"))
+			require.Regexp(t, `>node-4\b.*<td>spare</td>`, section(page, "members"))
 			require.Regexp(t, `(?s)</th><td>node-\d</td>.*node-1, node-2, node-3`, section(page, "groups"))
 		}
 

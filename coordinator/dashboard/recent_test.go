@@ -32,9 +32,9 @@ func TestRecent_AcquireResults(t *testing.T) {
 		require.EqualValues(t, result+1, v.AcquireResults[result.String()])
 	}
 	require.EqualValues(t, coordinator.ResultAcquired+1, v.Trend.Points[59].Acquired)
-	require.Equal(t, 66-v.Trend.Points[59].Acquired, v.Trend.Points[59].Failed)
+	require.Equal(t, 78-v.Trend.Points[59].Acquired, v.Trend.Points[59].Failed)
 	require.Greater(t, v.Trend.Points[59].WaitP50, 1.0)
-	require.Equal(t, []hotKey{{Key: "key 1", Waited: 66}}, v.Hot)
+	require.Equal(t, []hotKey{{Key: "key 1", Waited: 78}}, v.Hot)
 }
 
 func TestRecent_Losses(t *testing.T) {
@@ -67,7 +67,7 @@ func TestRecent_Events(t *testing.T) {
 	d := New(Options{})
 	for _, e := range []coordinator.Event{
 		&coordinator.LeaderEvent{At: noon, Group: 3, Term: 5},
-		&coordinator.LeaderEvent{At: noon, Group: 3, Leader: 2, Term: 5},
+		&coordinator.LeaderEvent{At: noon, Group: 3, Leader: 2, LeaderName: "pod-2", Term: 5},
 		&coordinator.RenewalEvent{At: noon, Group: 3, Failing: true, Leases: 8}, // transient: not shown
 		&coordinator.RenewalEvent{At: noon, Group: 3, Leases: 8},
 		&coordinator.RenewalEvent{At: noon, Group: 3, Failing: true, Leases: 9},
@@ -85,7 +85,7 @@ func TestRecent_Events(t *testing.T) {
 		{noon, true, "group 3: local leases expired: 9"},
 		{noon, false, "group 3: renewal recovered; leases: 9"},
 		{noon, true, "group 3: renewal failing; leases: 9"},
-		{noon, false, "group 3: node 2 is leader in term 5"},
+		{noon, false, "group 3: pod-2 is leader in term 5"},
 		{noon, true, "group 3: no leader in term 5"},
 	}, v.Events)
 	require.Equal(t, 2, v.Trend.Points[59].LeaderChanges)
@@ -106,7 +106,7 @@ func TestRecent_BoundedMemory(t *testing.T) {
 	require.Equal(t, maxLosses, cap(m.losses.newest()))
 	require.Len(t, m.losses.values, maxLosses)
 	require.Len(t, m.events.values, maxEvents)
-	require.Len(t, m.results, 11)
+	require.Len(t, m.results, 12)
 	require.Equal(t, "key 9990", m.losses.newest()[0].Key)
 	require.Equal(t, "key 8000", m.losses.newest()[maxLosses-1].Key)
 	require.Contains(t, m.events.newest()[0].Message, "9990")

@@ -33,7 +33,7 @@ type fixture struct {
 
 func newFixture(t *testing.T, members int, opts ...locktest.Option) *fixture {
 	cluster := locktest.New(t, members, append(opts, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups = 1 }))...)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	t.Cleanup(cancel)
 	return &fixture{t, cluster, ctx, cluster.Node(1).Coordinator()}
 }
@@ -158,7 +158,7 @@ func TestElection_RejectsSeveralHolders(t *testing.T) {
 func TestRun_Returns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 1)
-		e := newElection(f.admin, coordinator.WithLockDelay(time.Minute))
+		e := newElection(f.admin, coordinator.WithLockDelay(45*time.Second))
 		require.ErrorIs(t, e.Run(f.ctx, "", nil), coordinator.ErrInvalid)
 		other := fmt.Errorf("another key: %w", coordinator.ErrLeaseLost)
 		for _, test := range []struct {
@@ -256,7 +256,7 @@ func TestRun_CampaignsAgain(t *testing.T) {
 		second := receive(f, b.terms)
 
 		f.cluster.Isolate(client.ID())
-		time.Sleep(harness.ShortTTL)
+		time.Sleep(coordinator.DefaultTTL)
 		f.cluster.Heal()
 		require.Error(t, second.ctx.Err())
 		require.Greater(t, receive(f, a.terms).Token(), second.Token())
@@ -279,7 +279,7 @@ func TestRun_Failover(t *testing.T) {
 		require.NoError(t, err)
 
 		f.cluster.Node(3).Kill()
-		time.Sleep(2 * harness.ShortTTL)
+		time.Sleep(2 * coordinator.DefaultTTL)
 		after, err := f.leader()
 		require.NoError(t, err)
 		require.Equal(t, before, after, "a Raft failover must not end the term")

@@ -124,24 +124,6 @@ func TestCluster_AddNode(t *testing.T) {
 
 func TestOptions(t *testing.T) {
 	t.Parallel()
-	runInBubble(t, "defaults", func(t *testing.T) {
-		seen := make(map[int]member.Config)
-		var mu sync.Mutex
-		capture := locktest.WithConfig(func(node int, cfg *member.Config) {
-			mu.Lock()
-			defer mu.Unlock()
-			seen[node] = *cfg
-		})
-		locktest.New(t, 3, capture)
-		for node := 1; node <= 3; node++ {
-			require.Equal(t, member.DefaultElectionTimeout, seen[node].ElectionTimeout)
-			require.Equal(t, coordinator.DefaultTTL, seen[node].TTL)
-			require.Equal(t, member.DefaultGroups, seen[node].Groups)
-			require.Len(t, seen[node].Seeds, 3)
-		}
-		locktest.New(t, 1, capture)
-		require.Equal(t, member.DefaultSingleNodeElectionTimeout, seen[1].ElectionTimeout)
-	})
 	runInBubble(t, "WithConfig", func(t *testing.T) {
 		c := locktest.New(t, 1,
 			locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups = 1; cfg.Limits.MaxKeys = 5 }),

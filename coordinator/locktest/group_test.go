@@ -62,7 +62,7 @@ func TestCluster_Leader(t *testing.T) {
 func TestCluster_GroupLookupFailures(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		r := runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1).KeyIn(member.DefaultGroups+1, "key") })
-		require.Contains(t, r.text(), "no key belongs to group 4")
+		require.Contains(t, r.text(), "no key belongs to group 5")
 		r = runWithFakeT(t, func(t testing.TB) {
 			c := locktest.New(t, 1)
 			c.Node(1).Kill()

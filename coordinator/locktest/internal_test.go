@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 func TestCluster_Dumps(t *testing.T) {
@@ -37,7 +39,7 @@ func TestCluster_Dumps(t *testing.T) {
 		lease, err = c.Node(1).Coordinator().Acquire(ctx, c.KeyIn(group, "other"))
 		require.NoError(t, err)
 		require.True(t, lease.Held())
-		short, cancel := context.WithTimeout(ctx, ElectionTimeout)
+		short, cancel := context.WithTimeout(ctx, member.DefaultElectionTimeout)
 		defer cancel()
 		require.ErrorIs(t, c.WaitEqualDumps(short), context.DeadlineExceeded)
 		c.Heal()

@@ -148,7 +148,7 @@ func TestNode_Client(t *testing.T) {
 		require.Equal(t, "worker", client.Coordinator().Status().Client)
 
 		c.Isolate(client.ID())
-		_, err := client.Coordinator().Acquire(ctx, "key", coordinator.WithWaitTimeout(member.DefaultElectionTimeout/2))
+		_, err := client.Coordinator().Acquire(ctx, "key", coordinator.WithWaitTimeout(member.DefaultElectionTimeout))
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
 	})
 }

@@ -98,8 +98,8 @@ func TestObserver_Records(t *testing.T) {
 			&coordinator.ExpiryEvent{Group: 3, Leases: 9},
 			`level=WARN msg="leases expired" group=3 leases=9`,
 		}, {
-			&coordinator.LeaderEvent{Group: 3, Leader: 2, Term: 5},
-			`level=INFO msg="leader elected" group=3 leader=2 term=5`,
+			&coordinator.LeaderEvent{Group: 3, Leader: 2, LeaderName: "pod-2", Term: 5},
+			`level=INFO msg="leader elected" group=3 leader=pod-2 term=5`,
 		}, {
 			&coordinator.DroppedEvent{Events: 5},
 			`level=WARN msg="events dropped: logger too slow" events=5`,
@@ -252,11 +252,11 @@ func TestObserver_NoLeaderAtStartupIsDebug(t *testing.T) {
 	lines, logger := newLog(slog.LevelInfo)
 	o := logs.New(logger, logs.Options{})
 	for _, leader := range []coordinator.NodeID{0, 0, 2, 0} {
-		o.Observe(&coordinator.LeaderEvent{Group: 3, Leader: leader, Term: 5})
+		o.Observe(&coordinator.LeaderEvent{Group: 3, Leader: leader, LeaderName: map[coordinator.NodeID]string{2: "pod-2"}[leader], Term: 5})
 	}
 	o.Observe(&coordinator.LeaderEvent{Group: 4, Term: 5})
-	require.Equal(t, `level=INFO msg="leader elected" group=3 leader=2 term=5
-level=INFO msg="no leader" group=3 term=5
+	require.Equal(t, `level=INFO msg="leader elected" group=3 leader=pod-2 term=5
+level=INFO msg="no leader" group=3 previous=pod-2 term=5
 `, lines.String())
 }
 

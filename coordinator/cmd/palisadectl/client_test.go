@@ -28,7 +28,7 @@ func TestClient_List(t *testing.T) {
 		`NAME +ROLE +SESSIONS +IDLE +LEASES +WAITERS +DELAYS +BYTES +CONNECTIONS +WATCHES\n`,
 		`\nalice +admin +0 \(0%\) +\d +0 +0 +0 +0 \(0%\) +1 +0\n`,
 		`\nworker +client +1 \(0%\) +\d +1 +0 +0 +385 \(0%\) +1 +0\n`,
-		`\nnode 1 +member +0 +\d +0 +0 +1 +1153 \(0%\) +- +-\n`,
+		`\nnode-1 +member +0 +\d +0 +0 +1 +1153 \(0%\) +- +-\n`,
 	)
 	expect(t, "client list -o json", 0, `"name": "worker",\s+"admin": false,`, `"session_share": 0.000244`, `"node": 1,`)
 	expect(t, "client list --cert certs/client-worker.pem --key certs/client-worker.key", exitDenied, "use an admin certificate")

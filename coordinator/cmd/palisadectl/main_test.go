@@ -391,6 +391,7 @@ func TestStatus_ExplainsLostQuorum(t *testing.T) {
 	}
 	var out strings.Builder
 	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
+	healthRows(table{writer}, info)
 	statusTable(table{writer}, info)
 	require.NoError(t, writer.Flush())
 	require.Regexp(t, `no quorum in group 2 \(members with a problem: 2,3\)\nNext step: +start (?s:.*)\nLast resort: (?s:.*)ends all leases`, out.String())
@@ -408,10 +409,11 @@ func TestStatus_ShowsLag(t *testing.T) {
 	info.Members = []admin.Member{{ID: 3, Problem: strings.Repeat("a long cause ", 20) + "and its fix"}}
 	var out strings.Builder
 	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
+	healthRows(table{writer}, info)
 	statusTable(table{writer}, info)
 	require.NoError(t, writer.Flush())
 	require.Regexp(t, `catching up +2 +1 +70\n$`, out.String())
-	require.Regexp(t, `see below\n\nProblem: (?s:.*) its fix\n`, out.String())
+	require.Regexp(t, `Problem: (?s:.*) its fix\n(?s:.*)see above\n`, out.String())
 	require.NotRegexp(t, `.{101}`, out.String())
 	require.Equal(t, []lagView{{2, 70, false}, {3, 9, true}}, newClusterView(info).Groups[0].Lags)
 }
@@ -420,6 +422,7 @@ func TestStatus_ShowsWarnings(t *testing.T) {
 	info := admin.Cluster{Members: []admin.Member{{ID: 1}}, Warnings: []string{"first", "second"}}
 	var out strings.Builder
 	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
+	healthRows(table{writer}, info)
 	statusTable(table{writer}, info)
 	require.NoError(t, writer.Flush())
 	require.Regexp(t, `Health: +healthy\nWarning: +first\nWarning: +second\n`, out.String())

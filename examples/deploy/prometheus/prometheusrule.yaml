@@ -28,22 +28,15 @@ spec:
         # Quantile 1 is the maximum, rounded up to a bucket boundary.
         - record: instance:palisade_schedule_delay_seconds:max1h
           expr: histogram_quantile(1, rate(palisade_schedule_delay_seconds_bucket[1h]))
-        # Excludes max_hold and revoked losses, whose safety margin is not TTL/10.
+        # Excludes the losses that a caller has asked for, whose safety margin is not TTL/10.
         - record: instance:palisade_late_release_seconds:max15m
-          expr: histogram_quantile(1, sum without (reason) (rate(palisade_late_release_seconds_bucket{reason!~"max_hold|revoked"}[15m])))
+          expr: histogram_quantile(1, sum without (reason) (rate(palisade_late_release_seconds_bucket{reason!~"max_hold|revoked|closed"}[15m])))
         - record: instance:palisade_commit_duration_seconds:p99_10m
           expr: histogram_quantile(0.99, rate(palisade_commit_duration_seconds_bucket[10m]))
-        - record: instance:palisade_remaining_ratio:p1_1h
-          expr: histogram_quantile(0.01, rate(palisade_remaining_ratio_bucket[1h]))
         # The highest total that any replica has reported. Without max_over_time, it
         # would fall while only a replica that lags or replays its log is scraped.
         - record: job_group:palisade_group_traffic:max1h
           expr: max by (job, cluster_id, group, event) (max_over_time(palisade_group_traffic_total[1h]))
-        # Every replica reports the whole group, so use max rather than sum.
-        - record: job_group:palisade_group_waiters:max
-          expr: max by (job, group) (palisade_group_waiters)
-        - record: job_group:palisade_group_longest_queue:max
-          expr: max by (job, group) (palisade_group_longest_queue)
 
     - name: palisade-nodes
       rules:
@@ -283,23 +276,6 @@ spec:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} lost leases unexpectedly ({{ $labels.reason }}).
             runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunexpectedleaseloss
 
-        - alert: PalisadeMaxHoldReached
-          expr: increase(palisade_leases_lost_total{reason="max_hold"}[10m]) > 0
-          labels:
-            severity: warning
-          annotations:
-            summary: Node {{ $labels.instance }} of {{ $labels.job }} lost leases that reached their max hold.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademaxholdreached
-
-        # Timely renewals keep more than 0.6 TTL remaining.
-        - alert: PalisadeLeaseNearlyLost
-          expr: instance:palisade_remaining_ratio:p1_1h < 0.5
-          labels:
-            severity: warning
-          annotations:
-            summary: On node {{ $labels.instance }} of {{ $labels.job }}, 1% of leases had at most {{ $value | humanizePercentage }} of their TTL left at release.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeleasenearlylost
-
         # Validity ends at 0.9 TTL, and the key can be granted again 0.1 TTL later.
         - alert: PalisadeLateRelease
           expr: instance:palisade_late_release_seconds:max15m > scalar(palisade:ttl_seconds) / 10
@@ -338,42 +314,10 @@ spec:
             summary: Acquires on node {{ $labels.instance }} of {{ $labels.job }} are failing with ErrUnavailable.
             runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunavailable
 
-        - alert: PalisadeQueueFull
-          expr: increase(palisade_acquire_duration_seconds_count{result="queue_full"}[10m]) > 0
+        - alert: PalisadeOverQuota
+          expr: increase(palisade_acquire_duration_seconds_count{result="over_quota"}[10m]) > 0
           labels:
             severity: warning
           annotations:
-            summary: Acquires on node {{ $labels.instance }} of {{ $labels.job }} were rejected because a queue is full or a client limit was reached.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadequeuefull
-
-        - alert: PalisadeAcquireTimeouts
-          expr: |
-            sum by (job) (rate(palisade_acquire_duration_seconds_count{result="timeout"}[15m]))
-              / sum by (job) (rate(palisade_acquire_duration_seconds_count{result=~"acquired|timeout"}[15m])) > 0.1
-          for: 15m
-          labels:
-            severity: warning
-          annotations:
-            summary: In cluster {{ $labels.job }}, {{ $value | humanizePercentage }} of acquires time out.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeacquiretimeouts
-
-        - alert: PalisadeHotKey
-          expr: |
-            job_group:palisade_group_longest_queue:max / (job_group:palisade_group_waiters:max > 20) > 0.8
-          for: 15m
-          labels:
-            severity: warning
-          annotations:
-            summary: In group {{ $labels.group }} of {{ $labels.job }}, {{ $value | humanizePercentage }} of waiters are queued for one key.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadehotkey
-
-        # The recent minimum exceeds the maximum of an earlier period.
-        - alert: PalisadeQueueGrowing
-          expr: |
-            min_over_time(job_group:palisade_group_longest_queue:max[15m])
-              > max_over_time(job_group:palisade_group_longest_queue:max[15m] offset 20m) > 10
-          labels:
-            severity: warning
-          annotations:
-            summary: The longest queue in group {{ $labels.group }} of {{ $labels.job }} has grown to at least {{ $value }} requests.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadequeuegrowing
+            summary: Acquires on node {{ $labels.instance }} of {{ $labels.job }} were rejected because a quota or the limit of a policy was reached.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeoverquota

@@ -115,7 +115,7 @@ func TestExchange_LogsStoppedPeerLikeUnreachableOne(t *testing.T) {
 		require.Empty(t, one.log.String())
 
 		time.Sleep(unreachableLogDelay)
-		require.Regexp(t, `^.*peer unreachable.*node 2 has stopped.*\n$`, one.log.String())
+		require.Regexp(t, `^.*peer unreachable.*the member has stopped.*\n$`, one.log.String())
 	})
 }
 

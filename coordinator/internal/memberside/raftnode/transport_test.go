@@ -117,6 +117,7 @@ func idleGroups(n int) groupTable {
 	groups := newGroupTable(cfg)
 	for _, g := range groups {
 		r := &replica{groupSlot: g, id: 1, raftLog: fakeLog{}, leader: newLeaderView(1), lag: newLagMonitor(election)}
+		r.label = func(statemachine.NodeID) string { return "peer" }
 		r.log = slog.New(slog.DiscardHandler)
 		r.tail.init(raftpb.State{}, 10)
 		r.running.Store(true)

@@ -149,12 +149,12 @@ func TestJournal_RecordsLockFeatures(t *testing.T) {
 		client := history.NewJournal(&written, "").Client(locktest.New(t, 1).Node(1).Coordinator())
 		ctx := timeoutContext(t, time.Minute)
 		set, err := client.AcquireAll(ctx, []string{"l", "k"},
-			coordinator.WithSharedKeys("l"), coordinator.WithMinHold(time.Second), coordinator.WithLockDelay(time.Minute))
+			coordinator.WithSharedKeys("l"), coordinator.WithMinHold(time.Second), coordinator.WithLockDelay(30*time.Second))
 		require.NoError(t, err)
 		require.Equal(t, shared, set.Access("l"))
 		r := written.now(t)[0]
 		require.Equal(t, []coordinator.Access{exclusive, shared}, r.Access)
-		require.Equal(t, []time.Duration{coordinator.DefaultTTL, time.Second, time.Minute}, []time.Duration{r.TTL, r.MinHold, r.LockDelay})
+		require.Equal(t, []time.Duration{coordinator.DefaultTTL, time.Second, 30 * time.Second}, []time.Duration{r.TTL, r.MinHold, r.LockDelay})
 		require.True(t, written.now(t)[1].Unclean, "crash before Release")
 		require.NoError(t, set.Release(ctx))
 		require.False(t, written.upTo(t, len(written.all)-1)[1].Unclean, "crash during Release")
