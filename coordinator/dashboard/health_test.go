@@ -92,7 +92,8 @@ func TestHealth_SpareHasNoProblem(t *testing.T) {
 		s.Node(3).Close()
 		s.awaitState(spare, "This member can take locks.*The cluster is healthy")
 		_, _, page := get(s.dashboard, "")
-		require.Contains(t, page, "node-4 replaces node-3, because its process is stopping")
+		require.Contains(t, page, "<small>handover</small></dt><dd>1</dd>")
+		require.NotContains(t, page, "<th>Repair</th>", "a handover is only counted")
 	})
 }
 

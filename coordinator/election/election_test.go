@@ -33,7 +33,7 @@ type fixture struct {
 
 func newFixture(t *testing.T, members int, opts ...locktest.Option) *fixture {
 	cluster := locktest.New(t, members, append(opts, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups = 1 }))...)
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
 	return &fixture{t, cluster, ctx, cluster.Node(1).Coordinator()}
 }

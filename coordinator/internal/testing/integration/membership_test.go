@@ -109,7 +109,7 @@ func TestMembership_ReplaceWipedMember(t *testing.T) {
 		c.Node(3).Restart()
 		c.WaitFor(t, func() bool { return errors.Is(c.Node(3).Coordinator().Ready(), coordinator.ErrNotMember) })
 		replaceNode3(t, c)
-		require.Regexp(t, `msg="automatic repair committed" .*reason=.*node-3.*another store answers`, log.String())
+		require.Regexp(t, `msg="automatic repair committed" .*another store answers in place of node-3`, log.String())
 		require.Equal(t, lease.Token(), c.Node(3).Inspect(t, "held").Holder.Token, "a replacement must not end a lease")
 	})
 }
