@@ -193,7 +193,7 @@ func (s *leaseState) run(ctx context.Context, op string, fn doFunc) (err error) 
 		switch {
 		case lost && ctx.Err() == nil && isCancellation(bound, err):
 			// Only the loss has canceled fn. The caller would take context.Canceled for its own shutdown.
-			err = s.error(op, OutcomeApplied, end)
+			err = s.error(op, OutcomeApplied, fmt.Errorf("%w; the function returned: %v", end, err))
 		case lost:
 			err = errors.Join(s.error(op, OutcomeApplied, end), err)
 		case err != nil && errors.As(err, new(*Error)):

@@ -132,18 +132,22 @@ func (a adminCalls) ClusterName() string { return a.c.cfg.Cluster }
 func (a adminCalls) WaitReconciled(ctx context.Context, op string, describe func(catalog.Status) string) error {
 	var last catalog.Status
 	return a.c.readOp(ctx, op, func(v *clusterView) error {
-		err := v.read(ctx, func(ctx context.Context) error {
-			for {
-				result, err := v.router.Admin(ctx, protocol.AdminRequest{})
-				if err != nil || len(result.Status.Pending) == 0 {
-					return err
-				}
+		poll := func(ctx context.Context) error {
+			result, err := v.router.Admin(ctx, protocol.AdminRequest{})
+			if err == nil {
 				last = result.Status
-				if !wait.Sleep(ctx, a.c.pollInterval()) {
-					return ctx.Err()
-				}
 			}
-		})
+			return err
+		}
+		// Each poll is a read of its own, because one long read would count as an outage at the deadline.
+		err := v.read(ctx, poll)
+		for err == nil && len(last.Pending) > 0 {
+			if wait.Sleep(ctx, a.c.pollInterval()) {
+				err = v.read(ctx, poll)
+			} else {
+				err = contextError(ctx)
+			}
+		}
 		if err != nil && len(last.Pending) > 0 {
 			return fmt.Errorf("%w; pending: %s", err, describe(last))
 		}

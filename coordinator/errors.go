@@ -249,12 +249,18 @@ func (v *clusterView) interrupted(cause error, silence time.Duration) error {
 
 // failing reports whether this process knows that it cannot take locks in some group.
 func (v *clusterView) failing() bool {
-	return !v.router.Connected() || v.c.recovering() || slices.ContainsFunc(v.groups, (*group).failing)
+	if !v.router.Connected() {
+		return !v.router.Connecting()
+	}
+	return v.c.recovering() || slices.ContainsFunc(v.groups, (*group).failing)
 }
 
-// failing is like clusterView.failing for one group. A client knows nothing of a group that it has not needed.
+// failing is like clusterView.failing for one group. A route is also not ready before its first check, which
+// says nothing about the group.
 func (g *group) failing() bool {
-	return g.renewalFailing.Load() || g.route.Active() && !g.route.Status().Ready
+	justOpened := g.c.now().Sub(g.c.opened) < g.c.electionTimeout()
+	unchecked := justOpened || !g.route.Active() || g.route.Connecting()
+	return g.renewalFailing.Load() || !unchecked && !g.route.Status().Ready
 }
 
 // unavailable wraps cause in ErrUnavailable and appends any known problems with

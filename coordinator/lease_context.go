@@ -55,49 +55,43 @@ func enclosingLease(ctx context.Context) *leaseContext {
 	return c
 }
 
-var withoutCancelType = reflect.TypeOf(context.WithoutCancel(context.Background()))
-
 // maxContextDepth ends the search of outlivesLease in an application's context that refers to itself.
 const maxContextDepth = 1000
 
-// outlivesLease reports whether context.WithoutCancel lies between ctx and its innermost leaseContext.
+// outlivesLease reports whether a context that is never canceled lies between ctx and its innermost leaseContext.
 //
-// The methods of a context show that only until it gets a cancellation of its own, as in
-// WithTimeout(WithoutCancel(ctx), d). So outlivesLease also follows the parents by reflection. It returns
-// false at a context whose parent it cannot find.
+// It is not enough to ask ctx, because WithTimeout(WithoutCancel(lease), d) can be canceled again. So
+// outlivesLease follows the parents. It returns false at a context whose parent it cannot find.
 func outlivesLease(ctx context.Context) bool {
-	if ctx.Done() == nil {
-		return true
-	}
-	v := reflect.ValueOf(ctx)
 	for range maxContextDepth {
-		switch {
-		case !v.IsValid(), v.Type() == reflect.TypeFor[*leaseContext]():
+		if _, isLease := ctx.(*leaseContext); isLease || ctx == nil {
 			return false
-		case v.Type() == withoutCancelType:
+		}
+		if ctx.Done() == nil {
 			return true
 		}
-		v = embeddedContext(v)
+		ctx = embeddedContext(ctx)
 	}
 	return false
 }
 
-// embeddedContext returns the context that v embeds, or the zero Value. That is the parent of every
-// context of the standard library, other than the result of WithoutCancel, and of most others.
-func embeddedContext(v reflect.Value) reflect.Value {
-	v = reflect.Indirect(v)
+// embeddedContext returns the context that ctx embeds, or nil. Package context has no way to get a parent, but
+// its types embed theirs, as most others do.
+func embeddedContext(ctx context.Context) context.Context {
+	v := reflect.Indirect(reflect.ValueOf(ctx))
 	if v.Kind() != reflect.Struct {
-		return reflect.Value{}
+		return nil
 	}
 	field, ok := v.Type().FieldByName("Context")
 	if !ok || field.Type != reflect.TypeFor[context.Context]() {
-		return reflect.Value{}
+		return nil
 	}
-	parent, err := v.FieldByIndexErr(field.Index)
-	if err != nil {
-		return reflect.Value{}
+	value, err := v.FieldByIndexErr(field.Index)
+	if err != nil || !value.CanInterface() {
+		return nil
 	}
-	return parent.Elem()
+	parent, _ := value.Interface().(context.Context)
+	return parent
 }
 
 // context implements Lease.Context.
@@ -170,10 +164,18 @@ func contextError(ctx context.Context) error {
 		return cause
 	case cause == nil, errors.Is(cause, err):
 		return err
-	case errors.As(cause, new(*Error)):
+	case isOtherResult(cause):
 		// An errgroup cancels its context with the first error. If that is the ErrLocked of a call
 		// for key a, the canceled call for key b must not match it.
 		return fmt.Errorf("%w: %v", err, cause)
 	}
 	return fmt.Errorf("%w: %w", err, cause)
+}
+
+// isOtherResult reports whether the cause of a context would be mistaken for the result of a call with that context.
+func isOtherResult(cause error) bool {
+	if errors.Is(cause, errAllCanceled) {
+		return false // it does hold the result; see dedupTable.wait
+	}
+	return errors.As(cause, new(*Error)) || errors.Is(cause, ErrUnavailable) || errors.Is(cause, context.DeadlineExceeded)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"testing"
 	"time"
 
@@ -37,7 +38,7 @@ func TestContextEnd_IsNoOutageOnHealthyCluster(t *testing.T) {
 				b.delayQueries(10 * patience)
 				defer b.holdProposals(1)()
 
-				for _, cause := range []error{nil, &Error{Err: ErrLocked}, &Error{Err: ErrUnavailable}} {
+				for _, cause := range []error{nil, &Error{Err: ErrLocked}, &Error{Err: ErrUnavailable}, ErrUnavailable, context.DeadlineExceeded} {
 					ctx, cancel := context.WithCancelCause(t.Context())
 					time.AfterFunc(patience, func() { cancel(cause) })
 					err := call(ctx, c, held)
@@ -71,8 +72,15 @@ func TestDo_LossIsNoCancellation(t *testing.T) {
 		})
 		require.ErrorIs(t, err, ErrLeaseLost)
 		require.NotErrorIs(t, err, context.Canceled)
+		require.ErrorContains(t, err, "query")
 	})
 }
+
+// uncanceled is what programs wrote before context.WithoutCancel existed.
+type uncanceled struct{ context.Context }
+
+func (uncanceled) Done() <-chan struct{} { return nil }
+func (uncanceled) Err() error            { return nil }
 
 func TestDo_WorkThatOutlivesLeaseWaitsItsTurn(t *testing.T) {
 	type wrapper struct{ context.Context }
@@ -82,7 +90,9 @@ func TestDo_WorkThatOutlivesLeaseWaitsItsTurn(t *testing.T) {
 			outliving := context.WithoutCancel(ctx)
 			limited, cancel := context.WithTimeout(outliving, time.Hour)
 			t.Cleanup(cancel)
-			for _, ctx := range []context.Context{outliving, limited, wrapper{context.WithValue(limited, wrapper{}, 1)}} {
+			custom, cancel := context.WithCancel(uncanceled{ctx})
+			t.Cleanup(cancel)
+			for _, ctx := range []context.Context{outliving, custom, limited, wrapper{context.WithValue(limited, wrapper{}, 1)}} {
 				results = append(results, spawn(func() error {
 					return c.Do(ctx, key1, func(context.Context, *Lease) error { return nil })
 				}))
@@ -96,13 +106,21 @@ func TestDo_WorkThatOutlivesLeaseWaitsItsTurn(t *testing.T) {
 	})
 }
 
-func TestRun_ReportsFailureJoinedWithCancellation(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
-		ctx, cancel := context.WithCancel(t.Context())
-		errFlush := errors.New("flush failed")
-		require.ErrorIs(t, c.Run(ctx, func(ctx context.Context, _ *Coordinator) error {
-			cancel()
-			return fmt.Errorf("worker: %w", errors.Join(ctx.Err(), errFlush))
-		}), errFlush)
-	})
+func TestIsCancellation(t *testing.T) {
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, errDial := new(net.Dialer).DialContext(canceled, "tcp", "127.0.0.1:1") // matches only through its Is method
+	failed := errors.Join(context.Canceled, errors.New("flush failed"))
+	for err, want := range map[error]bool{
+		context.Canceled:    true,
+		errDial:             true,
+		&Error{Err: failed}: true,
+		&Error{Outcome: OutcomeApplied, Err: failed}: false,
+		failed:          false,
+		&net.DNSError{}: false, // its Unwrap returns nil
+	} {
+		err = fmt.Errorf("worker: %w", err)
+		require.Equal(t, want, isCancellation(canceled, err), err)
+		require.False(t, isCancellation(t.Context(), err), err)
+	}
 }

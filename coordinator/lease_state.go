@@ -688,7 +688,7 @@ func (s *leaseState) waitFinished(ctx context.Context, timeout time.Duration) er
 	case s.c.running.Err() != nil:
 		return s.c.closedErr()
 	case ctx.Err() != nil:
-		return fmt.Errorf("release not confirmed, continuing in the background: %w", contextError(ctx))
+		return s.view.interrupted(fmt.Errorf("release not confirmed, continuing in the background: %w", contextError(ctx)), 0)
 	}
 	return s.c.unavailable(fmt.Errorf("release not confirmed within %v, continuing in the background", s.ttl))
 }

@@ -60,16 +60,14 @@ func (c *Coordinator) Run(ctx context.Context, work func(context.Context, *Coord
 
 // isCancellation reports whether err says only that ctx has ended.
 func isCancellation(ctx context.Context, err error) bool {
-	if errors.Is(context.Cause(ctx), err) { // the cause may itself wrap several errors
-		return true
-	}
-	switch err := err.(type) {
-	case interface{ Unwrap() []error }:
-		return !slices.ContainsFunc(err.Unwrap(), func(part error) bool { return !isCancellation(ctx, part) })
-	case interface{ Unwrap() error }:
-		// An Error is one failure, however many causes it wraps, unless it holds the result of Do's function.
-		if e, ok := err.(*Error); !ok || e.Outcome == OutcomeApplied {
-			return isCancellation(ctx, err.Unwrap())
+	// The cause of ctx is one failure, however many errors it wraps. So is an Error, unless it holds the result
+	// of Do's function. Any other list of errors may have a second failure beside the cancellation.
+	for inner := err; inner != nil && !errors.Is(context.Cause(ctx), inner); inner = errors.Unwrap(inner) {
+		if e, ok := inner.(*Error); ok && e.Outcome != OutcomeApplied {
+			break
+		}
+		if joined, ok := inner.(interface{ Unwrap() []error }); ok {
+			return !slices.ContainsFunc(joined.Unwrap(), func(part error) bool { return !isCancellation(ctx, part) })
 		}
 	}
 	return errors.Is(err, ctx.Err()) || errors.Is(err, context.Cause(ctx))

@@ -224,3 +224,16 @@ func TestStarted_FailsWithTTLThatClusterRefuses(t *testing.T) {
 		require.ErrorIs(t, client.Coordinator().Started(), coordinator.ErrInvalid)
 	})
 }
+
+func TestConnect_ShortDeadlinesAreNoOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := locktest.New(t, 1)
+		client := c.AddClient()
+		c.Delay(client.ID(), 1, 10*time.Millisecond, 10*time.Millisecond)
+		client.Restart()
+		for range 200 {
+			_, err := client.Coordinator().Acquire(t.Context(), "key", coordinator.WithWaitTimeout(time.Millisecond))
+			require.NotErrorIs(t, err, coordinator.ErrUnavailable)
+		}
+	})
+}

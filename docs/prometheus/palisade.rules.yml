@@ -8,7 +8,8 @@
 # job or have their own.
 #
 # No alert depends on what callers choose: their cancellations, deadlines and max holds,
-# or how many of them wait for a key. The Grafana dashboard shows those.
+# or how many of them wait for a key. The Grafana dashboard shows those. Only a limit
+# that an operator has set for them has an alert, PalisadeOverQuota.
 #
 # Critical alerts should page; warnings can wait for working hours. Thresholds
 # that are not derived from the settings below or from library limits are

@@ -24,7 +24,7 @@ func TestMain(m *testing.M) {
 }
 
 func newLocker(n *locktest.Node) *gooselock.Locker {
-	return gooselock.New(n.Coordinator(), "migrations", coordinator.WithTTL(10*time.Minute))
+	return gooselock.New(n.Coordinator(), "migrations", coordinator.WithTTL(time.Minute))
 }
 
 func openDB(t *testing.T) *sql.DB {

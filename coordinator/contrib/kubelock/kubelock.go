@@ -71,6 +71,7 @@ func (t *term) held() bool { return t != nil && t.lease.Held() }
 // An elector retries every error for good. So New tries the key once, and returns [coordinator.ErrInvalid] or
 // [coordinator.ErrPermissionDenied] if no election could succeed. It blocks like [coordinator.Coordinator.TryAcquire].
 // An outage is no error, because the cluster may need this process; a client then skips the check.
+// If ctx ends first, New can return its error.
 func New(ctx context.Context, c *coordinator.Coordinator, key, identity string, leaseDuration time.Duration) (*Lock, error) {
 	if c == nil || identity == "" || leaseDuration <= 0 {
 		return nil, fmt.Errorf("kubelock: %w: a coordinator, an identity and a positive LeaseDuration are required", coordinator.ErrInvalid)

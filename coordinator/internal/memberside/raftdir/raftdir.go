@@ -22,6 +22,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/google/uuid"
@@ -110,11 +111,17 @@ func linkHost(dir, host string) error {
 	if err != nil {
 		return fmt.Errorf("raftdir: read directory: %w", err)
 	}
+	hasReplicas := slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == replicasDir && e.IsDir() })
 	linked := false
 	for _, entry := range entries {
 		path := filepath.Join(dir, entry.Name())
 		isLink := entry.Type()&os.ModeSymlink != 0
-		if isLink && entry.Name() == host {
+		switch {
+		case entry.Name() != host:
+			if !isLink || entry.Name() == replicasDir {
+				continue
+			}
+		case isLink:
 			target, err := os.Readlink(path)
 			if err != nil {
 				return fmt.Errorf("raftdir: read host name symlink: %w", err)
@@ -123,10 +130,8 @@ func linkHost(dir, host string) error {
 				linked = true
 				continue
 			}
-		}
-		wasLink := isLink || entry.IsDir() || entry.Name() == host
-		if !wasLink || entry.Name() == replicasDir {
-			continue
+		case !hasReplicas:
+			return fmt.Errorf("%w: %w: %s is not a symlink, and may be the only copy of the replicas: rename it to %s", ErrCorrupt, ErrHostName, path, replicasDir)
 		}
 		if err := os.RemoveAll(path); err != nil {
 			return fmt.Errorf("raftdir: remove old host name symlink: %w", err)

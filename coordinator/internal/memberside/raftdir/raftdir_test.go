@@ -41,14 +41,15 @@ func TestLinkHost(t *testing.T) {
 	})
 
 	t.Run("removes what a copy has made of a link", func(t *testing.T) {
-		for _, host := range []string{"app-0", "app-1"} {
-			dir := t.TempDir()
-			require.NoError(t, os.MkdirAll(filepath.Join(dir, replicasDir, "original"), 0o700))
-			require.NoError(t, os.MkdirAll(filepath.Join(dir, "app-0", "copy"), 0o700))
-			require.NoError(t, linkHost(dir, host))
-			require.DirExists(t, filepath.Join(dir, host, "original"))
-			require.NoDirExists(t, filepath.Join(dir, "app-0", "copy"))
-		}
+		dir := t.TempDir()
+		require.NoError(t, os.MkdirAll(filepath.Join(dir, "app-0", "copy"), 0o700))
+		require.NoError(t, os.Mkdir(filepath.Join(dir, "backup"), 0o700))
+		require.ErrorIs(t, linkHost(dir, "app-0"), ErrCorrupt, "it may be the only copy")
+
+		require.NoError(t, os.MkdirAll(filepath.Join(dir, replicasDir, "original"), 0o700))
+		require.NoError(t, linkHost(dir, "app-0"))
+		require.DirExists(t, filepath.Join(dir, "app-0", "original"))
+		require.DirExists(t, filepath.Join(dir, "backup"))
 	})
 
 	t.Run("rejects unusable names", func(t *testing.T) {
