@@ -107,7 +107,7 @@ func (c *Coordinator) TryAcquireAll(ctx context.Context, keys []string, opts ...
 // unconfirmed release as an error.
 //
 // If fn takes other locks, its error can also match [ErrLocked] or [ErrUnavailable]. Before you skip or
-// repeat the work, check [Error.Outcome], which is [OutcomeApplied] if fn was called.
+// repeat the work, check the Outcome of that [*Error], which is [OutcomeApplied] if fn was called.
 func (c *Coordinator) Do(ctx context.Context, key string, fn func(context.Context, *Lease) error, opts ...AcquireOption) error {
 	_, err := c.do(ctx, "Do", []string{key}, false, opts, withLease(fn))
 	return err

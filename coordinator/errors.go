@@ -198,7 +198,7 @@ func lockedAtDeadline(ctx context.Context, holders []Holder, err error) error {
 
 // rejections maps handshake rejection codes to the reason and advice in the error message.
 var rejections = map[transport.Code]struct{ reason, advice string }{
-	protocol.CodeDirectory:     {protocol.ReasonDirectory, "if the original directory still exists, restart the node with it instead"},
+	protocol.CodeDirectory:     {protocol.ReasonDirectory, "if it was started with the wrong directory, restart it with the original one"},
 	protocol.CodeStaleDataDir:  {protocol.ReasonStaleDataDir, "a backup cannot be used"},
 	protocol.CodeDiverged:      {protocol.ReasonStaleDataDir, "a backup cannot be used"},
 	protocol.CodeDuplicateNode: {protocol.ReasonDuplicateNode, "stop the process that runs from the copy"},
@@ -234,14 +234,15 @@ func (c *Coordinator) peerRejectedError(r *transport.RejectedError) error {
 }
 
 // interrupted returns the error of a call whose context ended before the cluster responded. cause wraps the
-// result of contextError. silence is how long the call had waited for that response, or 0 if unknown.
+// result of contextError. waited is how long the call had waited for that response, or 0 if unknown.
 //
 // Suppose that an HTTP handler takes a lock, and that its client disconnects, or its deadline passes,
 // during the millisecond that the commit takes. If that were ErrUnavailable, a busy service would count
 // outages all day on a healthy cluster. So ErrUnavailable needs evidence that the cluster is at fault.
-func (v *clusterView) interrupted(cause error, silence time.Duration) error {
-	outage := silence >= v.c.electionTimeout() || v.failing()
-	if errors.Is(cause, errNoResponse) || errors.Is(cause, context.DeadlineExceeded) && outage {
+func (v *clusterView) interrupted(cause error, waited time.Duration) error {
+	outage := waited >= v.c.electionTimeout() || v.failing()
+	timedOutInOutage := errors.Is(cause, context.DeadlineExceeded) && outage
+	if timedOutInOutage || errors.Is(cause, errNoResponse) {
 		return v.c.unavailable(cause)
 	}
 	return cause
@@ -268,7 +269,8 @@ func (g *group) failing() bool {
 func (c *Coordinator) unavailable(cause error) error {
 	err := fmt.Errorf("%w: %w", ErrUnavailable, cause)
 	health := c.health()
-	if health.Outage != "" && !health.Admitted { // a member counts its voters itself
+	explained := health.Admitted && errors.Is(cause, errNoQuorum) // the member has counted its voters
+	if health.Outage != "" && !explained {
 		err = fmt.Errorf("%w; %s", err, health.Outage)
 	}
 	if health.MemberErr != nil {

@@ -79,6 +79,7 @@ func (c *Coordinator) checkStorage() error {
 var (
 	errNotConnected = errors.New("not connected to any member")
 	errNotGranting  = errors.New("the cluster is not granting locks yet")
+	errNoQuorum     = errors.New("no quorum")
 	errNoRoute      = errors.New("cannot reach a leader with a quorum (`palisadectl status` shows why)")
 )
 
@@ -166,7 +167,7 @@ func (c *Coordinator) noRouteError(g *group, peers []protocol.Peer) error {
 	if status.HasQuorum() {
 		return errNoRoute
 	}
-	return fmt.Errorf("no quorum with %d of %d voters: see `palisadectl status`", status.Running, len(status.Voters))
+	return fmt.Errorf("%w with %d of %d voters: see `palisadectl status`", errNoQuorum, status.Running, len(status.Voters))
 }
 
 // WaitReady blocks until this process can take locks in every group. Unlike Ready,

@@ -77,8 +77,8 @@ func (l *Lease) Token() token.Token {
 	return tok
 }
 
-// Writes implements [token.Lease], so that a guard can take the lease itself. It returns one Write with
-// the key and the token, or [token.ErrInvalid] if the lease is shared or of a semaphore.
+// Writes returns the key and the token, as one [token.Write], or [token.ErrInvalid] if the lease is shared or of a
+// semaphore. It implements [token.Lease], so that a guard can take the lease itself.
 func (l *Lease) Writes() ([]token.Write, error) {
 	if l == nil {
 		return nil, errNilLease

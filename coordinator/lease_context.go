@@ -13,8 +13,9 @@ type leaseContext struct {
 	context.Context
 	cancel context.CancelCauseFunc
 	parent context.Context
-	// caller leads to the other leases that the holder has. It is parent, except that the parent of
-	// Lease.Context is never canceled, and so leads to none.
+	// caller is where the search for the holder's outer leases continues. For Bind it is parent. Suppose that
+	// the holder of a acquires b with a.Context(), and then asks for a with b.Context(). The parent of b.Context()
+	// is never canceled, so enclosingLease would not find a through it. caller is then the context of the acquire.
 	caller context.Context
 	lease  *leaseState
 }

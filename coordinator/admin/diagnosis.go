@@ -42,9 +42,10 @@ func (c Cluster) Diagnose() Diagnosis {
 	}
 	if reason := c.quorumProblem(); reason != "" {
 		return Diagnosis{
-			Health:     Unavailable,
-			Reason:     reason,
-			NextStep:   "start the missing members with their data directories; if they are running, repair the network or their problems",
+			Health: Unavailable,
+			Reason: reason,
+			NextStep: "start the missing members with their data directories; if they are running, repair the network or their problems; " +
+				"on ephemeral storage, new processes recover the cluster by themselves",
 			LastResort: "only if their data is lost for good, see `palisadectl help recover`; a recovery ends all leases",
 		}
 	}

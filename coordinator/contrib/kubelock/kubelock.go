@@ -68,7 +68,7 @@ func (t *term) held() bool { return t != nil && t.lease.Held() }
 // identity is 1 to 1,024 bytes, such as the name of the pod. It becomes the lease's metadata.
 // Candidates with equal identities still exclude each other. leaseDuration is the LeaseDuration of the elector.
 //
-// An elector retries every error for good. So New tries the key once, and returns [coordinator.ErrInvalid] or
+// An elector retries every error indefinitely. So New tries the key once, and returns [coordinator.ErrInvalid] or
 // [coordinator.ErrPermissionDenied] if no election could succeed. It blocks like [coordinator.Coordinator.TryAcquire].
 // An outage is no error, because the cluster may need this process; a client then skips the check.
 // If ctx ends first, New can return its error.
@@ -119,7 +119,7 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 		return fmt.Errorf("kubelock: %w: OnStartedLeading is required, and LeaseDuration must be %v, as for New", coordinator.ErrInvalid, l.leaseDuration)
 	}
 	// The elector calls OnStartedLeading on a new goroutine, which may start only after the elector has
-	// stopped. So the work holds this lock, and Run takes it for good before it frees the key.
+	// stopped. So the work holds a semaphore, which Run takes and keeps before it frees the key.
 	working := make(chan struct{}, 1)
 	config.Callbacks.OnStartedLeading = func(ctx context.Context) {
 		select {

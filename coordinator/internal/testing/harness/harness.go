@@ -33,12 +33,16 @@ const (
 	// Timeout bounds every wait. Only a failing test reaches it.
 	Timeout = 2 * time.Minute
 
-	// ElectionTimeout and Groups are those of a Cluster.
+	// ElectionTimeout is that of a Cluster.
 	ElectionTimeout = 400 * time.Millisecond
-	Groups          = 3
 
-	// MinTTL is the shortest TTL that a Cluster allows. ShortTTL outlasts one election.
-	MinTTL   = 4 * ElectionTimeout
+	// Groups is the default number of groups of a Cluster.
+	Groups = 3
+
+	// MinTTL is the shortest TTL that a Cluster allows.
+	MinTTL = 4 * ElectionTimeout
+
+	// ShortTTL outlasts one election.
 	ShortTTL = 10 * ElectionTimeout
 
 	// TTL is the default lease TTL of a Cluster. It outlasts several failed elections. Raft

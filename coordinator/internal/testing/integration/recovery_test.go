@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -463,6 +464,11 @@ func TestRecovery_WithoutCommand(t *testing.T) {
 		"two deleted with force": func(d *deployment) {
 			d.kill(2)
 			d.create(2, defaultMaxTTL)
+			survivor := d.pods[0].Coordinator()
+			go func() {
+				_, err := survivor.Acquire(d.t.Context(), "key", coordinator.WithWaitTimeout(10*time.Second))
+				assert.ErrorContains(d.t, err, "locks return in about")
+			}()
 		},
 		"the only successor crashes": func(d *deployment) {
 			successor := d.create(1, defaultMaxTTL)[0]
