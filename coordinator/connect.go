@@ -64,6 +64,7 @@ type opener struct{}
 
 func init() {
 	bridge.DefaultOpener = bridge.Opener[ClientConfig, *Coordinator](opener{})
+	bridge.IsCancellation = isCancellation
 }
 
 // OpenMember implements bridge.Opener. It differs from Connect in that the process has a host,

@@ -24,6 +24,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -151,7 +152,7 @@ func (e *Election) Run(ctx context.Context, value string, lead func(context.Cont
 		switch {
 		case lease != nil && lease.State() == coordinator.StateLost: // err may be about another lease
 			backoff = minBackoff
-		case running.Err() != nil && (err == nil || errors.Is(err, running.Err())):
+		case running.Err() != nil && (err == nil || bridge.IsCancellation(running, err)):
 		case lease != nil || !isTemporary(err):
 			return err
 		default:

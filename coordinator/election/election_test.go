@@ -161,10 +161,11 @@ func TestRun_Returns(t *testing.T) {
 		e := newElection(f.admin, coordinator.WithLockDelay(45*time.Second))
 		require.ErrorIs(t, e.Run(f.ctx, "", nil), coordinator.ErrInvalid)
 		other := fmt.Errorf("another key: %w", coordinator.ErrLeaseLost)
+		joined := errors.Join(context.Canceled, other)
 		for _, test := range []struct {
 			cancel       bool
 			result, want error
-		}{{false, nil, nil}, {false, other, other}, {true, nil, context.Canceled}, {true, other, other}} {
+		}{{false, nil, nil}, {false, other, other}, {true, nil, context.Canceled}, {true, other, other}, {true, joined, joined}} {
 			c := f.run(e, "")
 			term := receive(f, c.terms)
 			if test.cancel {

@@ -74,6 +74,18 @@ func ReadToken(source, resource string, column any) (token.Token, error) {
 	return t, nil
 }
 
+// Cause is like context.Cause, but its result never matches token.ErrStale.
+//
+// Suppose that two writes run in an errgroup. The first is stale, which cancels the second during its
+// commit. If the second's error matched ErrStale, its caller would conclude that it was not applied.
+func Cause(ctx context.Context) error {
+	cause := context.Cause(ctx)
+	if errors.Is(cause, token.ErrStale) {
+		return errors.New(cause.Error())
+	}
+	return cause
+}
+
 // WithContextError adds ctx.Err() and its cause to err if ctx is done, because
 // drivers report cancellation inconsistently.
 func WithContextError(ctx context.Context, err error) error {
@@ -81,7 +93,7 @@ func WithContextError(ctx context.Context, err error) error {
 	if err == nil || ctxErr == nil || errors.Is(err, token.ErrStale) {
 		return err
 	}
-	if cause := context.Cause(ctx); !errors.Is(err, cause) {
+	if cause := Cause(ctx); !errors.Is(err, cause) {
 		err = fmt.Errorf("%w: %w", cause, err)
 	}
 	if !errors.Is(err, ctxErr) {

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -192,7 +193,7 @@ func backoff(ctx context.Context, try int) error {
 // contextError wraps both ctx.Err() and its cause.
 func contextError(ctx context.Context) error {
 	err := ctx.Err()
-	cause := context.Cause(ctx)
+	cause := guard.Cause(ctx)
 	if errors.Is(cause, err) {
 		return fmt.Errorf("objectfence: %w", cause)
 	}
