@@ -59,6 +59,7 @@ func TestOpen_FullDiskPostponesStart(t *testing.T) {
 				require.Len(t, local.Cluster.Members, 3)
 				require.True(t, wait.IsClosed(local.Done))
 				require.ErrorIs(t, n.Accepting(), protocol.ErrDiskSpace)
+				require.NotNil(t, local.Replicas, "the router would ignore the description of the cluster")
 				require.ErrorIs(t, n.Health().MemberErr, protocol.ErrDiskSpace)
 				require.Contains(t, cl.nodes[1].Membership().Members[2].Problem, "disk is full")
 

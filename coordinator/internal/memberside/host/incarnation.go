@@ -49,7 +49,7 @@ type incarnation struct {
 	// Set by startRaft, once the node has the catalog of a running cluster.
 	raft  *raftHandle
 	relay atomic.Pointer[relay.Server]
-	own   protocol.LocalReplicas // set before relay
+	own   protocol.LocalReplicas // never nil; replaced before relay is set
 
 	needsRestart chan struct{}         // asks Host.run for a new incarnation; notified by discard and postpone
 	postponed    atomic.Pointer[error] // set by postpone
@@ -72,6 +72,7 @@ func (h *Host) newIncarnation(id *datadir.Identity) (*incarnation, error) {
 	in := &incarnation{host: h, cfg: cfg, log: h.log, id: id, shortage: h.shortage, needsRestart: make(chan struct{}, 1)}
 	in.lateFailure = pebbleutil.NewLatch()
 	in.close = sync.OnceValue(in.release)
+	in.own = withoutRelay{in}
 	in.createParts()
 	id.OnFailure = in.fail
 	if id.Postponed != nil {

@@ -5,8 +5,10 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/internal/osutil"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
 // This file postpones a start on a full disk.
@@ -47,6 +49,13 @@ func (in *incarnation) postpone(cause error) {
 	in.host.changed.Broadcast()
 	wait.Notify(in.needsRestart)
 }
+
+// withoutRelay is the replicas of an incarnation whose relay has not started. If a postponed start offered
+// no replicas, the router would ignore its description of the cluster, and never find the other members.
+type withoutRelay struct{ protocol.Replicas }
+
+// RequestCredit implements protocol.LocalReplicas. Replicas that do not run give no answer.
+func (withoutRelay) RequestCredit(statemachine.GroupID, func(protocol.Credit)) {}
 
 // postponedErr returns why the start was postponed, or nil.
 func (in *incarnation) postponedErr() error {
