@@ -164,7 +164,7 @@ func TestWithTCP_RunsCluster(t *testing.T) {
 	t.Parallel()
 	c := locktest.New(t, 3, locktest.WithTCP())
 	ctx := testContext(t)
-	first, err := c.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(waitTimeout))
+	first, err := c.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(member.DefaultMaxTTL))
 	require.NoError(t, err)
 	_, err = c.Node(2).Coordinator().Acquire(ctx, "key", coordinator.WithWaitTimeout(member.DefaultElectionTimeout))
 	require.ErrorIs(t, err, context.DeadlineExceeded)

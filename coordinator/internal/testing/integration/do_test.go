@@ -79,7 +79,7 @@ var doPhases = []doPhase{
 		d.cancel()
 		err := d.waitReturn(0)
 		require.ErrorIs(t, err, context.Canceled)
-		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		require.NotErrorIs(t, err, coordinator.ErrUnavailable)
 		c.WaitDropped(t, 1)
 	}},
 	{"queued", func(t *testing.T, c *harness.Cluster, start func(context.Context) *doCall, key string) {

@@ -79,6 +79,17 @@ func requireBlocks(t *testing.T, call func(context.Context) error) error {
 	return err
 }
 
+// requirePending asserts that a membership change does not finish within two election timeouts, which is no outage.
+func requirePending(t *testing.T, operator *coordinator.Coordinator) error {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*harness.ElectionTimeout)
+	defer cancel()
+	err := admin.WaitReconciled(ctx, operator)
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	require.NotErrorIs(t, err, coordinator.ErrUnavailable)
+	return err
+}
+
 // replaceNode3 asserts that the cluster replaces node 3, and then tolerates a failure.
 func replaceNode3(t *testing.T, c *harness.Cluster) {
 	t.Helper()
@@ -169,7 +180,7 @@ func TestMembership_ConcurrentAdmins(t *testing.T) {
 		})
 		operator := c.Node(1).Coordinator()
 		require.Len(t, waitCluster(t, operator, confirmed).Pending, 2)
-		err := requireBlocks(t, func(ctx context.Context) error { return admin.WaitReconciled(ctx, operator) })
+		err := requirePending(t, operator)
 		require.ErrorContains(t, err, "remove member node-3 (there is no spare")
 	})
 }
@@ -210,7 +221,7 @@ func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
 		c.AddNode().Close()
 		require.NoError(t, admin.Resize(ctx, operator, 5))
 		c.failLearner(t, 4)
-		requireBlocks(t, func(ctx context.Context) error { return admin.WaitReconciled(ctx, operator) })
+		requirePending(t, operator)
 		waitCluster(t, operator, func(info admin.Cluster) bool {
 			return strings.Contains(fmt.Sprint(info.Pending), "node-4 is unreachable")
 		})
@@ -279,7 +290,7 @@ func TestMembership_OldDiskRestoresQuorum(t *testing.T) {
 		c.Node(3).Close()
 		require.NoError(t, os.Rename(dir, dir+".old"))
 		c.failLearner(t, 3)
-		requireBlocks(t, func(ctx context.Context) error { return admin.WaitReconciled(ctx, operator) })
+		requirePending(t, operator)
 		before := nextToken(t, operator)
 		c.Node(2).Close()
 		requireBlocks(t, operator.WaitReady)
