@@ -569,13 +569,14 @@ func (cl *call) canceledError(ctx context.Context) error {
 	g := cl.group
 	queued := cl.queued.Load() != nil
 	timedOut := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errNoResponse)
-	if timedOut && !queued && g.limited.Load() && !g.failing() {
-		return fmt.Errorf("%w: group %d is overloaded, so make fewer calls or allow them more time: %w", ErrUnavailable, g.id, err)
-	}
 	// If the request was queued and the group then became unreachable, the key may have been
 	// released since. The outage is then the reason for the wait, not the last known holder.
 	if !queued || g.failing() {
-		return g.view.interrupted(fmt.Errorf("no response from group %d: %w", g.id, err), time.Since(cl.began))
+		cause := fmt.Errorf("no response from group %d: %w", g.id, err)
+		if timedOut && g.limited.Load() && !g.failing() {
+			cause = fmt.Errorf("group %d is overloaded, so make fewer calls or allow them more time: %w", g.id, err)
+		}
+		return g.view.interrupted(cause, time.Since(cl.began))
 	}
 	holders := slices.DeleteFunc(cl.holders(), cl.sharesWith)
 	if len(holders) == 0 {

@@ -46,7 +46,7 @@ type Coordinator struct {
 	events   *dispatcher
 	dedup    dedupTable
 
-	configuredElection time.Duration // member.Config.ElectionTimeout, or 0 on a client
+	configuredElection time.Duration // bridge.Member.ElectionTimeout, or 0 on a client
 	configuredMaxTTL   time.Duration // member.Config.MaxTTL, or 0 on a client
 	usesDefaultTTL     bool          // ClientConfig.TTL was zero
 	// defaultSecret is the default of WithSecret. It is fixed, so that a repeated Detach has the same handle.
@@ -185,7 +185,7 @@ func (c *Coordinator) register(s *leaseState) error {
 		return err
 	}
 	if len(c.requests) >= c.cfg.Limits.MaxRequests {
-		return fmt.Errorf("%w (%d)", errNodeFull, len(c.requests))
+		return fmt.Errorf("%w: Limits.MaxRequests is %d", errNodeFull, len(c.requests))
 	}
 	c.requests[s] = struct{}{}
 	return nil

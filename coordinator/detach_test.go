@@ -88,7 +88,9 @@ func TestDetach_Refusals(t *testing.T) {
 			require.ErrorIs(t, app.ReleaseDetached(ctx, wrong), want)
 		}
 		require.ErrorIs(t, c.AddClientAs("reader").Coordinator().ReleaseDetached(ctx, handle), coordinator.ErrPermissionDenied)
-		require.ErrorContains(t, operator.Revoke(ctx, "k", lease.Token(), "stuck"), "WithEndDelay")
+		err = operator.Revoke(ctx, "k", lease.Token(), "stuck")
+		require.ErrorIs(t, err, coordinator.ErrInvalid, "ErrNotFound would say that the lock has ended")
+		require.ErrorContains(t, err, "WithEndDelay")
 		require.NoError(t, app.ExtendDetached(ctx, handle, time.Second))
 		require.NoError(t, operator.Revoke(ctx, "k", lease.Token(), "stuck", coordinator.WithEndDelay()))
 		require.ErrorIs(t, app.ExtendDetached(ctx, handle, time.Second), coordinator.ErrNotFound)

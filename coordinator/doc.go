@@ -51,7 +51,8 @@
 //
 // To acquire a key while holding another, pass a context that derives from the
 // held lease, such as the one that [Coordinator.Do] provides. If such calls form
-// a cycle, even across processes, one of them fails with [ErrWouldDeadlock].
+// a cycle, even across processes, one of them fails with [ErrWouldDeadlock]. A context
+// from [context.WithoutCancel] does not count.
 //
 // # Observing and revoking locks
 //
@@ -70,7 +71,7 @@
 // # Membership
 //
 // Package [github.com/palisade-go/palisade/coordinator/admin] changes the members while the
-// cluster serves locks, sets policies for clients, and recovers a cluster that has permanently lost
+// cluster serves locks, reports what clients use, and recovers a cluster that has permanently lost
 // a quorum. With member.Config.Replicas, each group is stored on only some members, so more members
 // add capacity.
 //

@@ -41,7 +41,7 @@ var (
 	// also wraps the cause. The call may be retried.
 	//
 	// A canceled call never matches it. A call that reaches its deadline does only if the cluster is at
-	// fault: it is overloaded, is known to be unreachable, or has not responded for one election timeout.
+	// fault: it is known to be unreachable, or has not responded for one election timeout, as in an overload.
 	ErrUnavailable = errors.New("unavailable")
 
 	// ErrWouldDeadlock means that the call would wait forever for a lease that its own
@@ -55,6 +55,7 @@ var (
 	//
 	// A context that derives from a lease through context.WithoutCancel is for work that outlives the
 	// lease. A call with such a context waits for its turn, so the holder must not wait for that call.
+	// A wrapper that does not embed its parent context can hide WithoutCancel, so apply that last.
 	ErrWouldDeadlock = errors.New("deadlock")
 
 	// ErrModeMismatch means that a key was used both as a semaphore and as a lock, or with two
@@ -113,7 +114,7 @@ var (
 
 var (
 	errNoResponse = errors.New("timed out waiting for the cluster")
-	errNodeFull   = fmt.Errorf("%w: process has reached Limits.MaxRequests", ErrQueueFull)
+	errNodeFull   = fmt.Errorf("%w: this process has reached a limit", ErrQueueFull)
 	errKeyFull    = fmt.Errorf("%w: the key has Limits.MaxWaiters waiters", ErrQueueFull)
 	errNilFunc    = fmt.Errorf("%w: function is nil", ErrInvalid)
 )
@@ -355,8 +356,8 @@ func rejectionError(e session.Rejected) error {
 		return fmt.Errorf("%w, or %d holders and waiters: "+
 			"try again later, or see whose they are with `palisadectl lock inspect`", errKeyFull, statemachine.MaxKeyRequests)
 	case statemachine.RejectedSessionFull:
-		return fmt.Errorf("%w: this process has %d leases and waiting requests in the key's group: "+
-			"release some, or spread the keys over more processes or groups", ErrQueueFull, statemachine.MaxSessionRequests)
+		return fmt.Errorf("%w: it has %d leases and waiting requests in the key's group: "+
+			"release some, or spread the keys over more processes or groups", errNodeFull, statemachine.MaxSessionRequests)
 	case statemachine.RejectedQuota, statemachine.RejectedNoSession:
 		return quotaError(e.Quota)
 	case statemachine.RejectedMismatch:

@@ -186,7 +186,7 @@ const (
 	ResultAcquired                         // success
 	ResultLocked                           // ErrLocked, for a call that does not queue
 	ResultQueueFull                        // Limits.MaxWaiters was reached
-	ResultNodeFull                         // Limits.MaxRequests was reached
+	ResultNodeFull                         // Limits.MaxRequests or a fixed limit of the process was reached
 	ResultOverQuota                        // any other ErrQueueFull: the members have refused the request because of a quota or policy
 	ResultTimeout                          // the deadline or wait timeout passed, and the cluster was not at fault
 	ResultCanceled                         // the context was canceled

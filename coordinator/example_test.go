@@ -856,6 +856,11 @@ func ExampleCoordinator_Inspect_verifyToken() {
 		for _, holder := range info.Holders {
 			requests = append(requests, holder.Request)
 		}
+		for _, holder := range info.Delayed {
+			if holder.Delay == coordinator.DelayDetached {
+				requests = append(requests, holder.Request)
+			}
+		}
 		if !slices.ContainsFunc(requests, func(r coordinator.Request) bool { return r.Token == w.Token }) {
 			return fmt.Errorf("%w: no lease on %q has token %s", token.ErrInvalid, key, w.Token)
 		}

@@ -456,7 +456,7 @@ func TestGuarantee_BoundedResources(t *testing.T) {
 		other := n.Acquire(t, "other")
 		_, err = node.Acquire(ctx, "one too many")
 		require.ErrorIs(t, err, coordinator.ErrQueueFull)
-		require.ErrorContains(t, err, "MaxRequests (4)")
+		require.ErrorContains(t, err, "MaxRequests is 4")
 
 		harness.Release(t, other)
 		harness.Release(t, held)

@@ -85,8 +85,8 @@ var (
 
 // Ready returns nil if this process can take locks in every group, through its own
 // replica or through another member. Otherwise the error wraps [ErrUnavailable] or
-// [ErrClosed], or [ErrPermissionDenied] on a client whose tenant is denied, or [ErrInvalid] on one
-// whose TTL the cluster does not allow. Ready does not block.
+// [ErrClosed], or [ErrPermissionDenied] on a client whose tenant is denied, or [ErrInvalid] if
+// the cluster does not allow the process's TTL. Ready does not block.
 //
 // On a member, Ready also says whether the member counts towards the quorum. After Open,
 // and after the member has discarded its data, Ready fails until the cluster has accepted

@@ -137,7 +137,7 @@ type KeyInfo struct {
 	Key   string
 	Group int // from 1 to member.Config.Groups
 
-	// Holder is the first element of Holders, or nil if there is none.
+	// Holder is the first element of Holders, or nil if there is none. The key may still be locked then; see Delayed.
 	Holder *Holder
 	// Holders lists the current leases in token order. An exclusive lock has at most one.
 	Holders []Holder

@@ -262,6 +262,31 @@ func TestOpen_AfterMoveThatFollowsLinks(t *testing.T) {
 	require.True(t, runJob(original))
 	require.NoError(t, exec.Command("cp", "-RL", original, moved).Run())
 	require.False(t, runJob(moved), "the minimum hold was lost")
+
+	// If the replicas were not copied, the directory that the link has become must not be deleted.
+	interrupted := filepath.Join(t.TempDir(), "interrupted")
+	require.NoError(t, exec.Command("cp", "-RL", original, interrupted).Run())
+	raftDir := filepath.Join(protocoltest.StorePath(interrupted), "raft")
+	replicas := filepath.Join(raftDir, "replicas")
+	require.NoError(t, os.RemoveAll(replicas))
+	_, err := member.Open(t.Context(), member.Config{Dir: interrupted, Size: 1})
+	require.ErrorIs(t, err, member.ErrDirectoryCorrupt)
+	require.ErrorContains(t, err, "only copy")
+	host, err := os.Hostname()
+	require.NoError(t, err)
+	require.NoError(t, os.Rename(filepath.Join(raftDir, host), replicas))
+	require.False(t, runJob(interrupted), "the minimum hold was lost")
+}
+
+func TestOpen_SingleNodeHasShortestTTLOfCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, err := member.Open(t.Context(), member.Config{Dir: t.TempDir(), Size: 1})
+		require.NoError(t, err)
+		defer c.Close()
+		require.NoError(t, c.WaitReady(t.Context()))
+		_, err = c.Acquire(t.Context(), "key", coordinator.WithTTL(4*member.DefaultElectionTimeout-1))
+		require.ErrorIs(t, err, coordinator.ErrInvalid)
+	})
 }
 
 func TestOpen_LowDiskSpace(t *testing.T) {
@@ -361,7 +386,7 @@ var invalidMemberConfigs = []openCase{
 var invalidSingleNodeConfigs = []openCase{
 	invalidConfig("only Dir", func(c *member.Config) { c.Size = 0 }, "Seeds is missing", "Size to 1"),
 	invalidConfig("Listen without Seeds", func(c *member.Config) { c.Listen = ":7400" }, "Listen is :7400, but a single node has no network"),
-	invalidConfig("short TTL", func(c *member.Config) { c.TTL = 399 * time.Millisecond }, "TTL is 399ms", "400ms"),
+	invalidConfig("short TTL", func(c *member.Config) { c.TTL = 3 * time.Second }, "TTL is 3s", "must be 4s"),
 	invalidConfig("incomplete TLS", func(c *member.Config) { c.TLS = transport.TLS{CAFile: "ca.pem"} }, "CertFile and KeyFile"),
 	{
 		name: "canceled context", wantErr: context.Canceled,

@@ -204,7 +204,7 @@ type request struct {
 	values    context.Context // the caller's context, used only for its values
 	began     clock.Instant
 	timer     *responseTimer // nil unless try is set
-	// returned is nil except for a Do or DoAll with an ID. It is closed when that call returns.
+	// returned is nil except for Do or a variant with an ID. It is closed when that call returns.
 	returned chan struct{}
 }
 
@@ -225,17 +225,39 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 	return r, c.validate(r, p)
 }
 
+// ttlLimits is the range of the TTLs that a process may request.
+type ttlLimits struct{ min, max time.Duration }
+
+// ttlLimits returns the limits that both the configuration and the cluster of v allow. known is false if the
+// process has not learned the cluster's yet.
+func (c *Coordinator) ttlLimits(v *clusterView) (limits ttlLimits, known bool) {
+	limits.min = protocol.MinTTL(cmp.Or(c.configuredElection, protocol.MinElectionTimeout))
+	limits.max = cmp.Or(c.configuredMaxTTL, protocol.MaxTTL)
+	cluster, known := v.router.Cluster()
+	if known {
+		limits.min = max(limits.min, protocol.MinTTL(cluster.ElectionTimeout))
+		limits.max = min(limits.max, cluster.MaxTTL)
+	}
+	return limits, known
+}
+
+func (l ttlLimits) check(ttl time.Duration) error {
+	if ttl >= l.min && ttl <= l.max {
+		return nil
+	}
+	err := fmt.Errorf("TTL is %v: must be %v (4 election timeouts) to %v (Config.MaxTTL)", ttl, l.min, l.max)
+	if ttl > l.max {
+		return fmt.Errorf("%w, which an existing cluster raises only with `palisadectl recover --replace`", err)
+	}
+	return err
+}
+
 // validate checks r. p holds any problems found earlier.
 func (c *Coordinator) validate(r *request, p problems) error {
 	// A client that has not connected does not know the cluster's settings. It applies the
 	// widest limits now, and route validates the request again once it has connected.
-	e := cmp.Or(c.configuredElection, protocol.MinElectionTimeout)
-	maxTTL := cmp.Or(c.configuredMaxTTL, protocol.MaxTTL)
-	if cluster, ok := r.view.router.Cluster(); ok {
-		e = cluster.ElectionTimeout
-		maxTTL = min(maxTTL, cluster.MaxTTL)
-		r.validated = true
-	}
+	limits, known := c.ttlLimits(r.view)
+	r.validated = known
 	if n := len(r.keys); n == 0 || n > c.cfg.Limits.MaxKeys {
 		p.addf("request has %d keys: must be 1 to %d", n, c.cfg.Limits.MaxKeys)
 	} else {
@@ -243,14 +265,14 @@ func (c *Coordinator) validate(r *request, p problems) error {
 			p.checkLen("key", key, statemachine.MaxKeyBytes)
 		}
 	}
-	if shortest := protocol.MinTTL(e); r.ttl < shortest || r.ttl > maxTTL {
-		p.addf("TTL is %v: must be %v (4 election timeouts) to %v (Config.MaxTTL)", r.ttl, shortest, maxTTL)
+	if err := limits.check(r.ttl); err != nil {
+		p.addf("%w", err)
 	}
 	if r.hasWaitTimeout && r.waitTimeout <= 0 {
 		p.addf("wait timeout is %v: must be positive; omit it to wait without a limit, or use TryAcquire or TryDo not to wait", r.waitTimeout)
 	}
-	if r.hasMaxHold && r.maxHold < protocol.MinTTL(e) {
-		p.addf("max hold is %v: must be at least %v (4 election timeouts)", r.maxHold, protocol.MinTTL(e))
+	if r.hasMaxHold && r.maxHold < limits.min {
+		p.addf("max hold is %v: must be at least %v (4 election timeouts)", r.maxHold, limits.min)
 	}
 	if len(r.metadata) > statemachine.MaxMetadataBytes {
 		p.addf("metadata has %d bytes: must be at most %d", len(r.metadata), statemachine.MaxMetadataBytes)
@@ -269,8 +291,8 @@ func (c *Coordinator) validate(r *request, p problems) error {
 	case !r.hasLockDelay:
 	case r.lockDelay <= 0 || r.lockDelay > statemachine.MaxLockDelay:
 		p.addf("lock-delay is %v: must be positive and at most %v", r.lockDelay, statemachine.MaxLockDelay)
-	case policy.ExceedsMaxTTL(r.ttl, r.lockDelay, maxTTL):
-		p.addf("lock-delay is %v and TTL is %v: together they must be at most %v (Config.MaxTTL)", r.lockDelay, r.ttl, maxTTL)
+	case policy.ExceedsMaxTTL(r.ttl, r.lockDelay, limits.max):
+		p.addf("lock-delay is %v and TTL is %v: together they must be at most %v (Config.MaxTTL)", r.lockDelay, r.ttl, limits.max)
 	}
 	return p.err(r.op, r.keys...)
 }

@@ -10,7 +10,7 @@ import (
 // because the refused process is often not the one at fault.
 func quotaError(q *statemachine.QuotaExceeded) error {
 	if q == nil { // see statemachine.CommandRejected.Quota
-		return fmt.Errorf("%w: client uses %d distinct TTLs in this group: round computed TTLs", ErrQueueFull, statemachine.MaxClientTTLs)
+		return fmt.Errorf("%w: it uses %d distinct TTLs in this group: round computed TTLs", errNodeFull, statemachine.MaxClientTTLs)
 	}
 	setting := "ClientLimits.MaxBytes"
 	unit := "bytes"

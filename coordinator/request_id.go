@@ -131,7 +131,7 @@ func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-ch
 		return nil, nil, r.idInUse("with different keys or options")
 	case !e.request.mayShareLease(r):
 		// One of the two calls is a Do, which would release the lease while the other relies on it.
-		return nil, nil, r.idInUse("by " + e.request.op + ", and Do and DoAll cannot share a lease")
+		return nil, nil, r.idInUse("by " + e.request.op + ", and Do and its variants cannot share a lease")
 	case done || r.try == e.request.try:
 		// The caller shares the request.
 	case r.try:
@@ -150,7 +150,7 @@ func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-ch
 	return e, nil, nil
 }
 
-// reserve reserves the ID of a Do or DoAll until that call returns. If another has reserved
+// reserve reserves the ID of a call of Do or a variant until it returns. If another has reserved
 // it, reserve returns a channel that is closed when r should retry.
 //
 // Suppose that two calls of Do shared a request. Both functions would run under one token, and the
@@ -182,7 +182,7 @@ func (t *dedupTable) reserve(r *request) (retry <-chan struct{}, err error) {
 	return other.returned, nil
 }
 
-// reservedByOther reports whether a Do or DoAll other than r has reserved r's ID.
+// reservedByOther reports whether a request other than r has reserved r's ID.
 func (t *dedupTable) reservedByOther(r *request) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -200,7 +200,7 @@ func (t *dedupTable) unreserve(r *request) {
 	close(r.returned)
 }
 
-// mayShareLease reports whether two requests with one ID belong to the same call of Do or DoAll, or
+// mayShareLease reports whether two requests with one ID belong to the same call of Do or a variant, or
 // to none. Each such call has its own returned channel.
 func (r *request) mayShareLease(other *request) bool { return r.returned == other.returned }
 

@@ -36,7 +36,8 @@ import (
 //   - [ErrNotFound]: the request does not exist, or has already ended. If it has left a delay,
 //     the error says so; see [WithEndDelay].
 //   - [ErrUnavailable]: the group did not respond in time, as for Inspect.
-//   - [ErrPermissionDenied], [ErrInvalid], [ErrClosed] or the context's error.
+//   - [ErrInvalid]: an argument is invalid, or the lock is detached and WithEndDelay is missing.
+//   - [ErrPermissionDenied], [ErrClosed] or the context's error.
 func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, reason string, opts ...RevokeOption) error {
 	const op = "Revoke"
 	o, p := newRevokeOptions(opts)
@@ -58,7 +59,7 @@ func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, rea
 		err = fmt.Errorf("%w: no lease or waiter has token %v: it may have ended, or belong to another key", ErrNotFound, t)
 	case result.Detached && !o.endDelay:
 		err = fmt.Errorf("%w: token %v is that of a detached lock, whose holder would not notice a revocation: "+
-			"to end it at once, use WithEndDelay or `palisadectl lock revoke --end-delay`", ErrNotFound, t)
+			"to end it at once, use WithEndDelay or `palisadectl lock revoke --end-delay`", ErrInvalid, t)
 	case result.Delayed && !o.endDelay:
 		err = fmt.Errorf("%w: the lease with token %v has ended, but its minimum hold or lock-delay keeps the key locked: "+
 			"to end that, use WithEndDelay or `palisadectl lock revoke --end-delay`", ErrNotFound, t)

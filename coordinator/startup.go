@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
@@ -37,7 +36,7 @@ const (
 // A member has started when its own replicas vote and have caught up, however long that takes. It also
 // waits while a group replaces a lost voter, unless it has restarted as a voter of that group. A spare
 // has started when the members have reached it at its advertised address and none is waiting to be
-// replaced, and a client when it has connected to a cluster that allows its TTL.
+// replaced, and a client when it has connected. The cluster must also allow the process's TTL.
 //
 // Each also counts as started after one minute in which
 // it could not reach a quorum of every group, so that a fix can be deployed during an outage. A process
@@ -80,16 +79,13 @@ func (c *Coordinator) checkStarted() error {
 	return nil
 }
 
-// checkTTL compares the TTL of a connected client with the cluster's limits, which Connect did not know. If it
-// is outside them, every acquire fails, so a rollout must stop.
+// checkTTL compares the configured TTL with the cluster's limits, which Open and Connect did not know.
+//
+// Suppose that a release raises both TTL and MaxTTL. Its configuration is valid, but the cluster keeps the MaxTTL
+// with which it began. Every acquire of the new processes then fails, so the rollout must stop.
 func (c *Coordinator) checkTTL() error {
-	if c.host != nil || c.usesDefaultTTL {
-		return nil
-	}
-	cluster, _ := c.view().router.Cluster()
-	var check setting.Checker
-	c.cfg.validateCommon(&check, cluster.ElectionTimeout, cluster.MaxTTL)
-	if err := errors.Join(check.Problems...); err != nil {
+	limits, _ := c.ttlLimits(c.view())
+	if err := limits.check(c.cfg.TTL); err != nil {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	return nil

@@ -6,10 +6,13 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -219,9 +222,48 @@ func TestLogger_NilSendsWarningsToDefault(t *testing.T) {
 
 func TestStarted_FailsWithTTLThatClusterRefuses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		client := locktest.New(t, 1).AddClient(func(cfg *coordinator.ClientConfig) { cfg.TTL = 2 * time.Minute })
+		const maxTTL = coordinator.DefaultTTL / 2
+		c := locktest.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) {
+			cfg.MaxTTL = maxTTL
+			cfg.TTL = maxTTL
+		}))
+		c.Node(3).Restart(func(cfg *member.Config) {
+			cfg.MaxTTL = 2 * maxTTL // the cluster keeps its own
+			cfg.TTL = 2 * maxTTL
+		})
+		withDefault := c.AddClient()
+		withSetting := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TTL = time.Minute })
 		time.Sleep(2 * time.Minute)
-		require.ErrorIs(t, client.Coordinator().Started(), coordinator.ErrInvalid)
+		for _, n := range []*locktest.Node{c.Node(3), withDefault, withSetting} {
+			err := n.Coordinator().Started()
+			assert.ErrorIs(t, err, coordinator.ErrInvalid, "node %d", n.ID())
+			assert.ErrorContains(t, err, "palisadectl recover --replace", "node %d", n.ID())
+		}
+	})
+}
+
+func TestAcquire_BurstWithShortDeadlinesIsNoOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := locktest.New(t, 3)
+		c.Delay(1, 2, time.Millisecond, time.Millisecond)
+		c.Delay(1, 3, time.Millisecond, time.Millisecond)
+		time.Sleep(5 * time.Second)
+		// Together, the calls exceed what a session may send without credit.
+		metadata := coordinator.WithMetadata(strings.Repeat("m", 1000))
+		nothing := func(context.Context, *coordinator.Lease) error { return nil }
+		var calls sync.WaitGroup
+		var overloaded atomic.Bool
+		for i := range 400 {
+			calls.Go(func() {
+				err := c.Node(1).Coordinator().Do(t.Context(), fmt.Sprint(i), nothing, metadata, coordinator.WithWaitTimeout(3*time.Millisecond))
+				assert.NotErrorIs(t, err, coordinator.ErrUnavailable)
+				if strings.Contains(fmt.Sprint(err), "overloaded") {
+					overloaded.Store(true)
+				}
+			})
+		}
+		calls.Wait()
+		require.True(t, overloaded.Load(), "no call waited for credit")
 	})
 }
 

@@ -23,7 +23,7 @@ func ExampleGuard_Do() {
 	fmt.Println(document)
 	// Output:
 	// <nil>
-	// token: stale: resource "document" rejected token 33: highest accepted is 34 (if the lease is still held, check that only one lock key protects the resource; see docs/fencing.md)
+	// token: stale: resource "document" rejected token 33: highest accepted is 34 (if the lease is still held, check that only one lock key protects the resource, and that the lease is exclusive; see docs/fencing.md)
 	// new holder's text
 }
 
@@ -53,7 +53,7 @@ func ExampleGuard_Read() {
 	// 35 reads first draft
 	// 34 reads first draft
 	// <nil>
-	// token: stale: resource "document" rejected token 35: highest accepted is 36 (if the lease is still held, check that only one lock key protects the resource; see docs/fencing.md)
+	// token: stale: resource "document" rejected token 35: highest accepted is 36 (if the lease is still held, check that only one lock key protects the resource, and that the lease is exclusive; see docs/fencing.md)
 }
 
 func ExampleParse() {

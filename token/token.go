@@ -78,7 +78,7 @@ func (e *StaleError) Error() string {
 	// to lock a key for each customer, and to use one resource name for all. Raising the tokens hides that
 	// only until the next write, and cannot be undone, so the text does not suggest it.
 	return fmt.Sprintf("%v: resource %s rejected token %s: highest accepted is %s "+
-		"(if the lease is still held, check that only one lock key protects the resource; see docs/fencing.md)",
+		"(if the lease is still held, check that only one lock key protects the resource, and that the lease is exclusive; see docs/fencing.md)",
 		ErrStale, clip(e.Resource), e.Given, e.Highest)
 }
 

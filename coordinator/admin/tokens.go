@@ -18,7 +18,8 @@ type RaiseOptions struct {
 
 // RaiseTokens makes all later requests get tokens above the given one. Use it if guards reject new
 // leases because their fences come from another cluster, such as the one before a recovery or rebuild.
-// If no cluster issued the token, reset the fence instead: a raise cannot be undone.
+// A raise cannot be undone. First check that only one lock key protects the resource. If no cluster
+// issued the token, reset the fence instead.
 //
 // It ends no lease. Leases and waiting requests keep their lower tokens, so their
 // holders must acquire again. It has no effect on a group whose counter is as high already.

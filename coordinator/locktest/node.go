@@ -26,7 +26,7 @@ type Node struct {
 	clock   *Clock
 
 	client        bool
-	notAdmin      bool // set by AddClientAs
+	notAdmin      bool // set by AddClient
 	clientChanges []func(*coordinator.ClientConfig)
 	// lifecycle has one element while start or stop runs. It is not a sync.Mutex because
 	// stop waits for timers, which in a synctest bubble do not fire while another

@@ -144,6 +144,7 @@ type Config struct {
 	// Leases are renewed, so it does not limit how long a lock is held. The default is 1 minute.
 	// A recovery, and any new cluster on ephemeral storage, grants no locks for 1.05 × MaxTTL.
 	//
+	// Set it before the first start: raising it later takes `palisadectl recover --replace`, which ends all leases.
 	// A member applies the lower of this value and the cluster's to new requests, both its own and those that it
 	// passes on. Existing leases keep their TTL. End the longer ones before you lower it: after the loss of all
 	// disks, the new cluster waits only for the configured value.
@@ -162,8 +163,8 @@ type Config struct {
 	// round trips. Raise it if healthy members pause for more than 0.11 times this duration.
 	//
 	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all
-	// nodes. The default is 1 second, or 100 ms for a node without a network. admin.Describe warns
-	// if the members' values differ.
+	// nodes. admin.Describe warns if the members' values differ. The default is 1 second.
+	// A node without a network uses 100 ms instead, so that it starts sooner, but accepts no shorter TTL for that.
 	ElectionTimeout time.Duration
 
 	// Limits bounds the size and number of requests.
@@ -266,7 +267,7 @@ const (
 func (c Config) withDefaults() Config {
 	c.Seeds = slices.Clone(c.Seeds)
 	if c.hasSeeds() {
-		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultElectionTimeout)
+		c.ElectionTimeout = c.networkedElectionTimeout()
 		c.Listen = cmp.Or(c.Listen, c.defaultListen())
 		if _, err := seeds.ParsePeerAddress(c.Listen); err == nil {
 			c.Advertise = cmp.Or(c.Advertise, c.Listen)
@@ -288,6 +289,14 @@ func (c Config) withDefaults() Config {
 	c.ClientLimits.MaxBytes = cmp.Or(c.ClientLimits.MaxBytes, DefaultMaxClientBytes)
 	c.ClientLimits.MaxWatches = cmp.Or(c.ClientLimits.MaxWatches, DefaultMaxClientWatches)
 	return c
+}
+
+// networkedElectionTimeout returns the election timeout that c would have with seeds. Defaults must not be applied yet.
+//
+// It sets the shortest TTL even without seeds. Otherwise a program that asks for a TTL of one second would work
+// on a single node during development, and fail in production.
+func (c Config) networkedElectionTimeout() time.Duration {
+	return cmp.Or(c.ElectionTimeout, DefaultElectionTimeout)
 }
 
 func (c Config) hasSeeds() bool { return len(c.Seeds) > 0 }

@@ -70,7 +70,7 @@ func ConfigFromEnv() (Config, error) {
 	}
 
 	complete := cfg.withDefaults()
-	opener.ValidateCommon(complete.common(), &env.Checker, complete.ElectionTimeout, complete.MaxTTL)
+	opener.ValidateCommon(complete.common(), &env.Checker, cfg.networkedElectionTimeout(), complete.MaxTTL)
 	complete.check(&env.Checker)
 	if len(env.Problems) > 0 {
 		return Config{}, invalidError("ConfigFromEnv", env.Problems)

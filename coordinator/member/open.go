@@ -65,6 +65,7 @@ func Run(ctx context.Context, cfg Config, work func(context.Context, *coordinato
 //     [*MismatchError]: the data directory cannot be used.
 //   - [transport.ErrAddressInUse]: the listen address is taken.
 func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
+	networkedElection := cfg.networkedElectionTimeout()
 	cfg = cfg.withDefaults()
 	problems := cfg.validate()
 	var node statemachine.NodeID
@@ -75,7 +76,7 @@ func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 	return opener.OpenMember(ctx, cfg.common(), bridge.Member{
 		Node:            node,
 		Name:            cfg.Name,
-		ElectionTimeout: cfg.ElectionTimeout,
+		ElectionTimeout: networkedElection,
 		MaxTTL:          cfg.MaxTTL,
 		Problems:        problems,
 		OpenHost: func(ctx context.Context, p bridge.Process) (bridge.Host, error) {

@@ -125,7 +125,7 @@ func TestService(t *testing.T) {
 	leader := db.lastRow().process(t, members)
 	db.exec(`UPDATE palisade_fence SET token = token + (1::bigint << 50)`)
 	testutil.Poll(t, "the error", func() bool { return strings.Contains(leader.output(), "needs an operator") })
-	require.Contains(t, leader.output(), "palisadectl tokens raise")
+	require.Contains(t, leader.output(), "docs/fencing.md")
 	last = db.lastRow()
 	db.exec(`UPDATE palisade_fence SET token = token - (1::bigint << 50)`)
 	testutil.Poll(t, "the next row", func() bool { return db.lastRow().id > last.id })

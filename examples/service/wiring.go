@@ -37,9 +37,9 @@ func coordinate(ctx context.Context, mux *http.ServeMux, l *ledger) error {
 				err := pgxfence.Fence(ctx, tx, lease)
 				// A former leader's token is stale as a matter of course. If the current leader's is, the
 				// cluster was rebuilt or two clusters share the table. Do not exit then: each member would
-				// be elected and exit in turn, and the repair, palisadectl tokens raise, needs running members.
+				// be elected and exit in turn, and the repair needs running members.
 				if errors.Is(err, token.ErrStale) && lease.Held() {
-					err = fmt.Errorf("the fence is ahead of this cluster, which needs an operator; see `palisadectl tokens raise --help`: %w", err)
+					err = fmt.Errorf("the fence is ahead of this cluster, which needs an operator; see docs/fencing.md: %w", err)
 				}
 				return handler.RecordStale(err) // for the alert PalisadePersistentStaleWrites
 			})

@@ -231,14 +231,14 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	}
 	unlock, err := g.locks.Lock(ctx, w.Resource)
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+		return unavailable(ctx, err)
 	}
 	defer unlock()
 	return g.accept(ctx, w, token.Write.CheckFence)
 }
 
 // accept checks w.Token and raises the fence. It returns a *token.StaleError or a
-// rejectedTokenError, or wraps ErrUnavailable. The resource must be locked.
+// rejectedTokenError, or the result of unavailable. The resource must be locked.
 func (g *Guard) accept(ctx context.Context, w token.Write, check fenceCheck) error {
 	highest, err := g.Highest(ctx, w.Resource)
 	if err != nil {
@@ -254,9 +254,17 @@ func (g *Guard) accept(ctx context.Context, w token.Write, check fenceCheck) err
 		return err
 	}
 	if err := g.store.Save(ctx, w.Resource, w.Token); err != nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+		return unavailable(ctx, err)
 	}
 	return nil
+}
+
+// unavailable wraps err in ErrUnavailable, unless it reports only that the caller has canceled ctx.
+func unavailable(ctx context.Context, err error) error {
+	if errors.Is(err, context.Canceled) && errors.Is(ctx.Err(), context.Canceled) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrUnavailable, err)
 }
 
 // rejectedTokenError is an error with which Config.Verify has rejected a token.
@@ -264,7 +272,7 @@ type rejectedTokenError struct{ error }
 
 func (e rejectedTokenError) Unwrap() error { return e.error }
 
-// verify calls Config.Verify. It returns a rejectedTokenError or wraps ErrUnavailable.
+// verify calls Config.Verify. It returns a rejectedTokenError or the result of unavailable.
 func (g *Guard) verify(ctx context.Context, w token.Write) error {
 	ctx, cancel := context.WithTimeout(ctx, g.cfg.WaitTimeout)
 	defer cancel()
@@ -273,7 +281,7 @@ func (g *Guard) verify(ctx context.Context, w token.Write) error {
 		return rejectedTokenError{err}
 	}
 	if err != nil {
-		return fmt.Errorf("%w: verify token: %w", ErrUnavailable, err)
+		return unavailable(ctx, fmt.Errorf("verify token: %w", err))
 	}
 	return nil
 }
@@ -289,7 +297,7 @@ func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
 	}
 	unlock, err := g.locks.Lock(ctx, r.Resource)
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+		return unavailable(ctx, err)
 	}
 	defer unlock()
 	highest, err := g.Highest(ctx, r.Resource)
@@ -300,7 +308,7 @@ func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
 		return err
 	}
 	if err := g.store.Save(ctx, r.Resource, r.To); err != nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+		return unavailable(ctx, err)
 	}
 	return nil
 }
@@ -310,7 +318,7 @@ func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
 func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
 	highest, err := g.store.Load(ctx, resource)
 	if err != nil {
-		return 0, fmt.Errorf("%w: %w", ErrUnavailable, err)
+		return 0, unavailable(ctx, err)
 	}
 	return highest, nil
 }

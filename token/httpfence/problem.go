@@ -16,6 +16,7 @@ import (
 
 var (
 	// ErrUnavailable reports that the guard is overloaded or that its store failed.
+	// A call that fails because its context was canceled returns that error instead.
 	// The request was not applied and may be retried.
 	ErrUnavailable = errors.New("httpfence: unavailable")
 	// ErrNoGuard reports that a response has no valid Fencing-Token header, which
@@ -135,6 +136,8 @@ const maxProblemBytes = 64 << 10
 // Error returns a [*Problem] if resp is a guard's problem document, and closes
 // the body. For any other response it returns nil and leaves the body readable. A
 // truncated or malformed problem document returns [token.ErrUnknownOutcome].
+//
+// A nil result does not mean that the request has succeeded, so check resp.StatusCode too.
 func Error(resp *http.Response) error {
 	media, _, err := mime.ParseMediaType(resp.Header.Get("Content-Type"))
 	if err != nil || media != problemMediaType || resp.StatusCode < 400 {

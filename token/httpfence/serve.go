@@ -240,6 +240,8 @@ func (x *exchange) reject(w token.Write, err error) *Problem {
 	case errors.As(err, &stale):
 		x.notify = func() { x.cfg.OnStale(stale) }
 		p = staleProblem(stale)
+	case !errors.Is(err, ErrUnavailable):
+		p = kindStore.problem("the request was canceled")
 	default:
 		x.notify = func() {
 			x.cfg.Logger.Error("fence store or token verification failed", "resource", w.Resource, "error", err)

@@ -1,10 +1,13 @@
 package httpfence_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -55,6 +58,25 @@ func TestConfig_Verify(t *testing.T) {
 	require.Equal(t, 200, s.do(call{token: 5}).status)
 	s.do(call{token: 4}).requireProblem(t, 412, "stale-token")
 	require.Equal(t, []token.Token{5, 6, 7}, verified, "only a token that raises the fence is verified")
+}
+
+func TestGuard_CancellationIsNoFailure(t *testing.T) {
+	var log bytes.Buffer
+	ctx, cancel := context.WithCancel(t.Context())
+	verify := func(ctx context.Context, _ token.Write) error {
+		cancel()
+		return ctx.Err()
+	}
+	s := newService(t, httpfence.Config{Verify: verify, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	req := httptest.NewRequestWithContext(ctx, http.MethodPut, "/documents/7", nil)
+	req.Header.Set(httpfence.TokenHeader, "5")
+	s.guard.Wrap(http.NotFoundHandler()).ServeHTTP(httptest.NewRecorder(), req)
+	require.Error(t, ctx.Err(), "Verify was not called")
+	require.Empty(t, log.String())
+
+	err := s.guard.Accept(ctx, token.Write{Resource: "/documents/7", Token: 5})
+	require.ErrorIs(t, err, context.Canceled)
+	require.NotErrorIs(t, err, httpfence.ErrUnavailable)
 }
 
 func TestGuard_ResetFence(t *testing.T) {

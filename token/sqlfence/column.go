@@ -19,7 +19,8 @@ import (
 //
 //	UPDATE t SET v = $2, last_fence = $3 WHERE id = $1 AND last_fence <= $3
 //
-// ErrNotWritten then means that the token is stale or the row does not exist.
+// ErrNotWritten then means that the token is stale or the row does not exist. It does not
+// match [token.ErrStale], so the metric of stale writes does not count it.
 // On MySQL use [UpdateMySQL], because an update to the same values counts no rows.
 // If the driver reports no row count, the error is [token.ErrUnknownOutcome].
 //

@@ -75,7 +75,11 @@ func (c *cli) listClients(ctx context.Context, client *coordinator.Coordinator) 
 			sessions := withShare(int64(v.Sessions), v.SessionShare)
 			bytes := withShare(v.Bytes, v.ByteShare)
 			if v.Node != 0 {
-				t.row(info.Label(v.Node), "member", v.Sessions, v.IdleSessions, v.Leases, v.Waiters, v.Delays, bytes, "", "")
+				name := info.Label(v.Node)
+				if name == fmt.Sprint(v.Node) {
+					name = "(former member)" // its minimum holds outlast it, but its name does not
+				}
+				t.row(name, "member", v.Sessions, v.IdleSessions, v.Leases, v.Waiters, v.Delays, bytes, "", "")
 				continue
 			}
 			t.row(v.Name, v.role(), sessions, v.IdleSessions, v.Leases, v.Waiters, v.Delays, bytes, v.Connections, v.Watches)

@@ -398,7 +398,11 @@ func (c *cli) revokeTenant(ctx context.Context, client *coordinator.Coordinator,
 			c.logf("Key %q has too many requests to list, so some may remain: repeat the command after one TTL.", info.Key)
 		}
 		requests := info.Waiters // first, so that none is granted the key
-		for _, h := range slices.Concat(info.Holders, info.Delayed) {
+		holders := info.Holders
+		if endDelay {
+			holders = slices.Concat(holders, info.Delayed)
+		}
+		for _, h := range holders {
 			requests = append(requests, h.Request)
 		}
 		for _, r := range requests {

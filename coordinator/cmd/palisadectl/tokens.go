@@ -17,8 +17,10 @@ func (c *cli) tokensCommand() *cobra.Command {
 		Short: "Make all later fencing tokens exceed TOKEN",
 		Long: `Make all later fencing tokens exceed TOKEN. Use it if guards reject new leases because
 their fences come from another cluster, such as the one before a recovery or rebuild.
-TOKEN is the highest accepted token in the guard's error. If no cluster issued it, reset
-the fence instead: a raise cannot be undone.
+TOKEN is the highest accepted token in the guard's error.
+
+A raise cannot be undone. First check that only one lock key protects the resource. If no
+cluster issued the token, reset the fence instead.
 
 No lease ends. Leases and waiting requests keep their lower tokens.
 

@@ -46,6 +46,9 @@ type Lock struct {
 	identity      string
 	leaseDuration time.Duration
 
+	// stopRun ends a call of Run, with the error that it returns. Only the elector's goroutine uses the field.
+	stopRun context.CancelCauseFunc
+
 	term    atomic.Pointer[term] // the latest, which may have ended; nil before the first
 	leading atomic.Bool          // from a successful update until the elector stops
 	reads   atomic.Uint64        // calls of Get
@@ -70,13 +73,13 @@ func (t *term) held() bool { return t != nil && t.lease.Held() }
 //
 // An elector retries every error indefinitely. So New tries the key once, and returns [coordinator.ErrInvalid] or
 // [coordinator.ErrPermissionDenied] if no election could succeed. It blocks like [coordinator.Coordinator.TryAcquire].
-// An outage is no error, because the cluster may need this process; a client then skips the check.
+// An outage is no error, because the cluster may need this process. A client then leaves the check to [Lock.Run].
 // If ctx ends first, New can return its error.
 func New(ctx context.Context, c *coordinator.Coordinator, key, identity string, leaseDuration time.Duration) (*Lock, error) {
 	if c == nil || identity == "" || leaseDuration <= 0 {
 		return nil, fmt.Errorf("kubelock: %w: a coordinator, an identity and a positive LeaseDuration are required", coordinator.ErrInvalid)
 	}
-	l := &Lock{c: c, key: key, identity: identity, leaseDuration: leaseDuration}
+	l := &Lock{c: c, key: key, identity: identity, leaseDuration: leaseDuration, stopRun: func(error) {}}
 	lease, err := l.acquire(ctx, leaseDuration)
 	switch {
 	case err == nil:
@@ -99,18 +102,20 @@ func (l *Lock) acquire(ctx context.Context, leaseDuration time.Duration) (*coord
 	ttl := reservation + reservation/4 // a renewal provides 0.9 × TTL, minus the time that it takes
 	lease, err := l.c.TryAcquire(ctx, l.key, coordinator.WithTTL(ttl), coordinator.WithMetadata(l.identity))
 	if errors.Is(err, coordinator.ErrInvalid) || errors.Is(err, coordinator.ErrPermissionDenied) {
-		return nil, fmt.Errorf("kubelock: %w; a LeaseDuration of %v needs a TTL of %v, so if that is too long, "+
+		err = fmt.Errorf("kubelock: %w; a LeaseDuration of %v needs a TTL of %v, so if that is too long, "+
 			"lower LeaseDuration (to 23s for a limit of 1m) or raise the limit", err, leaseDuration, ttl)
+		l.stopRun(err)
 	}
 	return lease, err
 }
 
 // Run is like [leaderelection.RunOrDie], but frees the key as soon as the work has stopped. It sets config.Lock,
 // and config.LeaseDuration if that is zero. The context of OnStartedLeading is also canceled if the lease is lost.
-// The work must have ended when OnStartedLeading returns, because Run waits only for that.
+// OnStartedLeading must block until its work has stopped: when it returns, the leadership ends.
 //
-// Run blocks until ctx is done, and then returns nil. It returns [coordinator.ErrLeaseLost] if the leadership ends
-// earlier, and [coordinator.ErrInvalid] if config is invalid.
+// Run returns nil after ctx is done, or OnStartedLeading has returned by itself. It returns
+// [coordinator.ErrLeaseLost] if the leadership was lost, and fails like [New] if config is invalid or no
+// election can succeed.
 func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConfig) error {
 	config.Lock = l
 	config.LeaseDuration = cmp.Or(config.LeaseDuration, l.leaseDuration)
@@ -118,6 +123,9 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 	if work == nil || config.LeaseDuration != l.leaseDuration {
 		return fmt.Errorf("kubelock: %w: OnStartedLeading is required, and LeaseDuration must be %v, as for New", coordinator.ErrInvalid, l.leaseDuration)
 	}
+	running, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	l.stopRun = stop
 	// The elector calls OnStartedLeading on a new goroutine, which may start only after the elector has
 	// stopped. So the work holds a semaphore, which Run takes and keeps before it frees the key.
 	working := make(chan struct{}, 1)
@@ -131,6 +139,11 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 		ctx, cancel := l.Lease().Bind(ctx)
 		defer cancel()
 		work(ctx)
+		if ctx.Err() != nil {
+			stop(errLeadershipLost)
+		} else {
+			stop(errWorkDone)
+		}
 	}
 	elector, err := leaderelection.NewLeaderElector(config)
 	if err != nil {
@@ -139,20 +152,27 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 	if config.WatchDog != nil {
 		config.WatchDog.SetLeaderElection(elector)
 	}
-	elector.Run(ctx)
+	elector.Run(running)
+	stop(errLeadershipLost) // unless there is an earlier cause
 	working <- struct{}{}
 
 	releasing, cancel := context.WithTimeout(context.WithoutCancel(ctx), config.RetryPeriod)
 	defer cancel()
 	_ = l.Release(releasing) // a lost lease needs no release, and an unconfirmed one continues in the background
-	if ctx.Err() != nil {
+	cause := context.Cause(running)
+	if ctx.Err() != nil || errors.Is(cause, errWorkDone) {
 		return nil
 	}
-	return fmt.Errorf("kubelock: %w: the elector could not renew its leadership", coordinator.ErrLeaseLost)
+	return cause
 }
 
+var (
+	errWorkDone       = errors.New("kubelock: OnStartedLeading has returned")
+	errLeadershipLost = fmt.Errorf("kubelock: %w: the elector could not renew its leadership", coordinator.ErrLeaseLost)
+)
+
 // Lease returns the latest lease, which may have ended, or nil if there has been none. It does not
-// change while the elector leads. Use its Token to fence writes, and its Bind method to stop the work
+// change while the elector leads. Use it to fence writes. Without [Lock.Run], call its Bind method to stop the work
 // as soon as it is lost or revoked.
 func (l *Lock) Lease() *coordinator.Lease {
 	if t := l.term.Load(); t != nil {

@@ -190,12 +190,7 @@ func TestRun_FreesKeyWhenWorkHasStopped(t *testing.T) {
 				<-ctx.Done()
 				time.Sleep(windDown)
 			}
-			running.Go(func() {
-				assert.NoError(t, lock.Run(ctx, leaderelection.LeaderElectionConfig{
-					RenewDeadline: 10 * time.Second, RetryPeriod: 2 * time.Second,
-					Callbacks: leaderelection.LeaderCallbacks{OnStartedLeading: work, OnStoppedLeading: func() {}},
-				}))
-			})
+			running.Go(func() { assert.NoError(t, lock.Run(ctx, runConfig(work))) })
 		}
 		stopFirst := <-elected
 		stopFirst()
@@ -204,5 +199,47 @@ func TestRun_FreesKeyWhenWorkHasStopped(t *testing.T) {
 		assert.WithinRange(t, time.Now(), stopped, stopped.Add(5*time.Second))
 		stopSecond()
 		running.Wait()
+	})
+}
+
+// runConfig returns the usual configuration for Lock.Run.
+func runConfig(work func(context.Context)) leaderelection.LeaderElectionConfig {
+	return leaderelection.LeaderElectionConfig{
+		RenewDeadline: 10 * time.Second,
+		RetryPeriod:   2 * time.Second,
+		Callbacks:     leaderelection.LeaderCallbacks{OnStartedLeading: work, OnStoppedLeading: func() {}},
+	}
+}
+
+func TestRun_EndsWithWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := locktest.New(t, 1).Node(1)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		lock := newLock(t, n, 15*time.Second)
+		require.NoError(t, lock.Run(ctx, runConfig(func(context.Context) {})))
+		require.NoError(t, ctx.Err(), "the key was held without any work")
+
+		lock = newLock(t, n, 15*time.Second)
+		err := lock.Run(ctx, runConfig(func(leading context.Context) {
+			assert.NoError(t, n.Coordinator().Revoke(ctx, key, lock.Lease().Token(), "test"))
+			<-leading.Done()
+		}))
+		require.ErrorIs(t, err, coordinator.ErrLeaseLost)
+	})
+}
+
+func TestRun_ReturnsRefusalAfterOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := locktest.New(t, 1)
+		client := c.AddClient()
+		c.Isolate(client.ID())
+		client.Restart()
+		lock := newLock(t, client, 35*time.Second)
+		c.Heal()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		err := lock.Run(ctx, runConfig(func(context.Context) { t.Error("elected") }))
+		require.ErrorIs(t, err, coordinator.ErrInvalid)
 	})
 }

@@ -16,8 +16,8 @@ spec:
       labels:
         app.kubernetes.io/component: member
     spec:
-      # Limits the handover, so it must exceed the time that a new pod needs to start. The
-      # leader finishes its write meanwhile (10 s). Closing a stalled store takes 34 s more.
+      # Limits the handover, so it must exceed the time that a new pod needs to start. Your
+      # function must return meanwhile. Closing a stalled store takes 34 s more.
       terminationGracePeriodSeconds: 90
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname

@@ -160,7 +160,7 @@ func Example_scheduledJob() {
 	defer closeAll()
 
 	interest := func(fence token.Token, night string) error {
-		w := token.Write{Resource: "accounts", Token: fence}
+		w := token.Write{Resource: "interest", Token: fence} // the lock key
 		if err := guard.Accept(ctx, w); err != nil {
 			return err
 		}

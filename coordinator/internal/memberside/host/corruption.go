@@ -52,8 +52,6 @@ func (h *Host) discardCause(id *datadir.Identity, err error) datadir.Cause {
 		return "" // the disk has failed, or goroutines may still use the paths
 	case id.Replaced != "" && !id.State().WasAdmitted:
 		return "" // the store is new, so another would fail in the same way
-	case errors.Is(err, raftdir.ErrHostName):
-		return "" // a tool that copied the volumes has replaced a symlink, and the data is intact
 	case errors.Is(err, protocol.ErrRolledBack):
 		return datadir.RolledBack
 	case errors.Is(startError(h.cfg.Dir, err), datadir.ErrCorrupt):

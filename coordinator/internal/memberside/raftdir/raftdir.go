@@ -22,7 +22,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/google/uuid"
@@ -105,13 +104,13 @@ func checkHostName(host string) error {
 // linkHost creates the symlink for host and removes those of earlier host names.
 //
 // A tool that follows links, such as scp, turns the symlink into a second copy of the replicas when it moves the
-// directory. Dragonboat would use that copy, which Verify has not read, so linkHost removes it too.
+// directory. Dragonboat would use that copy, which Verify has not read, so linkHost removes it too. Verify
+// has refused a directory in which it is the only one.
 func linkHost(dir, host string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return fmt.Errorf("raftdir: read directory: %w", err)
 	}
-	hasReplicas := slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == replicasDir && e.IsDir() })
 	linked := false
 	for _, entry := range entries {
 		path := filepath.Join(dir, entry.Name())
@@ -130,8 +129,6 @@ func linkHost(dir, host string) error {
 				linked = true
 				continue
 			}
-		case !hasReplicas:
-			return fmt.Errorf("%w: %w: %s is not a symlink, and may be the only copy of the replicas: rename it to %s", ErrCorrupt, ErrHostName, path, replicasDir)
 		}
 		if err := os.RemoveAll(path); err != nil {
 			return fmt.Errorf("raftdir: remove old host name symlink: %w", err)

@@ -44,8 +44,6 @@ func TestLinkHost(t *testing.T) {
 		dir := t.TempDir()
 		require.NoError(t, os.MkdirAll(filepath.Join(dir, "app-0", "copy"), 0o700))
 		require.NoError(t, os.Mkdir(filepath.Join(dir, "backup"), 0o700))
-		require.ErrorIs(t, linkHost(dir, "app-0"), ErrCorrupt, "it may be the only copy")
-
 		require.NoError(t, os.MkdirAll(filepath.Join(dir, replicasDir, "original"), 0o700))
 		require.NoError(t, linkHost(dir, "app-0"))
 		require.DirExists(t, filepath.Join(dir, "app-0", "original"))

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"strings"
 
@@ -27,9 +28,18 @@ func (d Dir) Verify(logFS vfs.FS) error {
 	if err != nil {
 		return err
 	}
+	link := filepath.Join(d.Path, host)
+	paths := []string{dir}
+	// Suppose that a tool has turned the symlink into a directory, and was interrupted before it copied the
+	// replicas. If the log in that directory counted, Prepare would go on to delete it; see linkHost.
+	info, err := os.Lstat(link)
+	linkWasCopied := err == nil && info.IsDir()
+	if !linkWasCopied {
+		paths = append(paths, filepath.Join(link, filepath.Base(dir)))
+	}
 	exists := false
 	var snapshots []raftpb.Snapshot
-	for _, dir := range []string{dir, filepath.Join(d.Path, host, filepath.Base(dir))} {
+	for _, dir := range paths {
 		exists, snapshots, err = raftlog.Verify(dir, raftlog.Options{FS: logFS})
 		if err != nil {
 			return cmp.Or(Classify(d.Path, err), err)
@@ -39,6 +49,9 @@ func (d Dir) Verify(logFS vfs.FS) error {
 		}
 	}
 	if !exists && d.HasRun {
+		if linkWasCopied {
+			return fmt.Errorf("%w; %s is not a symlink, and may be the only copy of the replicas: rename it to %s", d.NoLogError(), link, replicasDir)
+		}
 		return d.NoLogError()
 	}
 	for _, snapshot := range snapshots {

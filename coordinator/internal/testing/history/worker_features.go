@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -153,6 +154,9 @@ func (w *Worker) revoke(ctx context.Context, key string) error {
 		opts := Pick(w.Rand, nil, []coordinator.RevokeOption{coordinator.WithEndDelay()})
 		// Favor the head of the queue, where a revocation races with releases and grants.
 		err = w.Client.Revoke(ctx, key, Pick(w.Rand, tokens[0], Pick(w.Rand, tokens...)), "workload", opts...)
+		if opts == nil && errors.Is(err, coordinator.ErrInvalid) && strings.Contains(err.Error(), "detached lock") {
+			return nil
+		}
 	}
 	if err == nil || errors.Is(err, coordinator.ErrNotFound) {
 		return nil

@@ -227,7 +227,7 @@ func TestRecovery_ReturnsToOneMember(t *testing.T) {
 func TestRecovery_SoleMemberWithoutNetwork(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, err := member.Open(harness.Context(t), member.Config{Dir: t.TempDir(), Size: 1, TTL: time.Second, MaxTTL: time.Second})
+		c, err := member.Open(harness.Context(t), member.Config{Dir: t.TempDir(), Size: 1, TTL: 4 * time.Second, MaxTTL: 4 * time.Second})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, c.Close()) }()
 		before := nextToken(t, c)
