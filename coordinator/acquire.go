@@ -121,7 +121,8 @@ func (c *Coordinator) Do(ctx context.Context, key string, fn func(context.Contex
 //	false  nil      the key has a conflicting holder or an earlier waiter
 //	false  non-nil  the try failed for another reason, such as [ErrUnavailable]
 //
-// Before it calls fn, it blocks and times out like [Coordinator.TryAcquire].
+// Before it calls fn, it blocks and times out like [Coordinator.TryAcquire]. For a scheduled job, add
+// [WithMinHold]. Otherwise a process that is slightly late finds the key free, and repeats the job.
 func (c *Coordinator) TryDo(ctx context.Context, key string, fn func(context.Context, *Lease) error, opts ...AcquireOption) (ran bool, err error) {
 	return c.do(ctx, "TryDo", []string{key}, true, opts, withLease(fn))
 }
@@ -571,9 +572,11 @@ func (cl *call) canceledError(ctx context.Context) error {
 	timedOut := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errNoResponse)
 	// If the request was queued and the group then became unreachable, the key may have been
 	// released since. The outage is then the reason for the wait, not the last known holder.
-	if !queued || g.failing() {
+	failing := g.failing()
+	if !queued || failing {
 		cause := fmt.Errorf("no response from group %d: %w", g.id, err)
-		if timedOut && g.limited.Load() && !g.failing() {
+		overloaded := g.limited.Load() && !failing
+		if timedOut && overloaded {
 			cause = fmt.Errorf("group %d is overloaded, so make fewer calls or allow them more time: %w", g.id, err)
 		}
 		return g.view.interrupted(cause, time.Since(cl.began))

@@ -557,7 +557,7 @@ func TestAcquire_TimeoutMessage(t *testing.T) {
 		for _, err := range []error{first, second} {
 			require.NotErrorIs(t, err, coordinator.ErrLocked)
 			require.ErrorIs(t, err, coordinator.ErrUnavailable)
-			require.Regexp(t, `^palisade: Acquire "key": unavailable: no response from group 1: context deadline exceeded(; no quorum in group 1, .*)?(; cannot reach [^;]*)?$`, err.Error())
+			require.Regexp(t, `^palisade: Acquire "key": unavailable: no response from group 1: context deadline exceeded(; no quorum in group 1, .*)?(; cannot reach [^;]*(; also unreachable: [^;]*)?)?$`, err.Error())
 		}
 		require.ErrorContains(t, second, "cannot reach node")
 	})

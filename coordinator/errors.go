@@ -252,7 +252,7 @@ func (v *clusterView) interrupted(cause error, waited time.Duration) error {
 // failing reports whether this process knows that it cannot take locks in some group.
 func (v *clusterView) failing() bool {
 	if !v.router.Connected() {
-		return !v.router.Connecting()
+		return !v.router.Connecting() // a new client knows nothing until it has tried its seeds
 	}
 	return v.c.recovering() || slices.ContainsFunc(v.groups, (*group).failing)
 }
@@ -262,7 +262,8 @@ func (v *clusterView) failing() bool {
 func (g *group) failing() bool {
 	justOpened := g.c.now().Sub(g.c.opened) < g.c.electionTimeout()
 	unchecked := justOpened || !g.route.Active() || g.route.Connecting()
-	return g.renewalFailing.Load() || !unchecked && !g.route.Status().Ready
+	unreachable := !unchecked && !g.route.Status().Ready
+	return g.renewalFailing.Load() || unreachable
 }
 
 // unavailable wraps cause in ErrUnavailable and appends any known problems with
@@ -323,7 +324,10 @@ func appendPeerErrors(err error, peers []protocol.Peer) error {
 	if len(unreachable) > 0 {
 		// The peer's error is not wrapped. A dial that timed out matches
 		// context.DeadlineExceeded, which the caller would mistake for its own deadline.
-		err = fmt.Errorf("%w; cannot reach %s: %v", err, formatPeers(unreachable), unreachable[0].Err)
+		err = fmt.Errorf("%w; cannot reach %s: %v", err, formatPeers(unreachable[:1]), unreachable[0].Err)
+		if len(unreachable) > 1 {
+			err = fmt.Errorf("%w; also unreachable: %s", err, formatPeers(unreachable[1:]))
+		}
 	}
 	return err
 }

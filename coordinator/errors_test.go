@@ -77,7 +77,7 @@ func TestAppendPeerErrors_QuotesOneErrorOfEachKind(t *testing.T) {
 	err := appendPeerErrors(ErrUnavailable, peers)
 	require.EqualError(t, err, "unavailable; host-1 rejected this process (certificate): detail 1: renew (also host-2, host-3)"+
 		"; this process rejected host-4 (protocol): old: upgrade"+
-		"; cannot reach host-6, host-7, host-8 (+1 more): dial 6: context deadline exceeded")
+		"; cannot reach host-6: dial 6: context deadline exceeded; also unreachable: host-7, host-8, host-9")
 	require.ErrorIs(t, err, ErrPeerRejected)
 	require.NotErrorIs(t, err, context.DeadlineExceeded)
 }

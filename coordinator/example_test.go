@@ -576,17 +576,16 @@ func ExampleWithMinHold() {
 	defer cleanup()
 
 	for replica := 1; replica <= 3; replica++ {
-		lease, err := c.TryAcquire(ctx, "hourly-report", coordinator.WithMinHold(5*time.Minute))
-		if errors.Is(err, coordinator.ErrLocked) {
-			fmt.Println("replica", replica, "skips the job")
-			continue
+		report := func(context.Context, *coordinator.Lease) error {
+			fmt.Println("replica", replica, "runs the job")
+			return nil
 		}
+		ran, err := c.TryDo(ctx, "hourly-report", report, coordinator.WithMinHold(5*time.Minute))
 		if err != nil {
 			log.Fatal(err)
 		}
-		fmt.Println("replica", replica, "runs the job")
-		if err := lease.Release(ctx); err != nil {
-			log.Fatal(err)
+		if !ran {
+			fmt.Println("replica", replica, "skips the job")
 		}
 	}
 	// Output:

@@ -13,9 +13,12 @@ type leaseContext struct {
 	context.Context
 	cancel context.CancelCauseFunc
 	parent context.Context
-	// caller is where the search for the holder's outer leases continues. For Bind it is parent. Suppose that
-	// the holder of a acquires b with a.Context(), and then asks for a with b.Context(). The parent of b.Context()
-	// is never canceled, so enclosingLease would not find a through it. caller is then the context of the acquire.
+	// caller is where the search for the holder's outer leases continues. For Bind it is parent, and for
+	// Lease.Context it is the context of the acquire:
+	//
+	//  1. The holder of lease A acquires lease B with A.Context().
+	//  2. It asks for A's key again with B.Context(), which is a deadlock.
+	//  3. The parent of B.Context() comes from WithoutCancel, so enclosingLease would not find A through it.
 	caller context.Context
 	lease  *leaseState
 }
@@ -165,7 +168,7 @@ func contextError(ctx context.Context) error {
 		return cause
 	case cause == nil, errors.Is(cause, err):
 		return err
-	case isOtherResult(cause):
+	case isResultOfOtherCall(cause):
 		// An errgroup cancels its context with the first error. If that is the ErrLocked of a call
 		// for key a, the canceled call for key b must not match it.
 		return fmt.Errorf("%w: %v", err, cause)
@@ -173,10 +176,13 @@ func contextError(ctx context.Context) error {
 	return fmt.Errorf("%w: %w", err, cause)
 }
 
-// isOtherResult reports whether the cause of a context would be mistaken for the result of a call with that context.
-func isOtherResult(cause error) bool {
+// isResultOfOtherCall reports whether the cause of a context looks like the failure of another call: one of
+// this package, or one that has timed out. A call that was merely canceled must not match those errors.
+func isResultOfOtherCall(cause error) bool {
+	// dedupTable.wait cancels a shared request when its last caller gives up. If that caller has
+	// timed out, so has the request.
 	if errors.Is(cause, errAllCanceled) {
-		return false // it does hold the result; see dedupTable.wait
+		return false
 	}
 	return errors.As(cause, new(*Error)) || errors.Is(cause, ErrUnavailable) || errors.Is(cause, context.DeadlineExceeded)
 }

@@ -59,15 +59,23 @@ func (c *Coordinator) Run(ctx context.Context, work func(context.Context, *Coord
 }
 
 // isCancellation reports whether err says only that ctx has ended.
+//
+// Suppose that a canceled function returns errors.Join(ctx.Err(), errFlush). That matches context.Canceled, but
+// dropping it would hide the failed flush. So every part of a list of errors must be a cancellation.
 func isCancellation(ctx context.Context, err error) bool {
-	// The cause of ctx is one failure, however many errors it wraps. So is an Error, unless it holds the result
-	// of Do's function. Any other list of errors may have a second failure beside the cancellation.
-	for inner := err; inner != nil && !errors.Is(context.Cause(ctx), inner); inner = errors.Unwrap(inner) {
-		if e, ok := inner.(*Error); ok && e.Outcome != OutcomeApplied {
+	isFailure := func(part error) bool { return !isCancellation(ctx, part) }
+	for inner := err; inner != nil; inner = errors.Unwrap(inner) {
+		// Two kinds of errors wrap several others, but report one event. The cause of a lease's context can
+		// wrap ErrLeaseLost and its reason, and a canceled Acquire wraps its context's error and cause.
+		// An Error with OutcomeApplied is different, because it can hold whatever the function of Do returned.
+		isCause := errors.Is(context.Cause(ctx), inner)
+		e, isError := inner.(*Error)
+		isFailedCall := isError && e.Outcome != OutcomeApplied
+		if isCause || isFailedCall {
 			break
 		}
 		if joined, ok := inner.(interface{ Unwrap() []error }); ok {
-			return !slices.ContainsFunc(joined.Unwrap(), func(part error) bool { return !isCancellation(ctx, part) })
+			return !slices.ContainsFunc(joined.Unwrap(), isFailure)
 		}
 	}
 	return errors.Is(err, ctx.Err()) || errors.Is(err, context.Cause(ctx))

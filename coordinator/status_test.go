@@ -174,7 +174,7 @@ func TestHealth_ReadySummarizesUnreachablePeers(t *testing.T) {
 		c.WaitFor(t, func() bool {
 			return co.Ready() != nil && !slices.ContainsFunc(co.Status().Peers, func(p coordinator.PeerStatus) bool { return p.Err == nil })
 		})
-		require.ErrorContains(t, co.Ready(), "cannot reach node-1, node-2, node-3: ")
+		require.Regexp(t, "cannot reach node-1: .*; also unreachable: node-2, node-3", co.Ready().Error())
 		require.Less(t, len(co.Ready().Error()), 250, co.Ready())
 	})
 }

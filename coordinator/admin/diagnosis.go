@@ -44,8 +44,8 @@ func (c Cluster) Diagnose() Diagnosis {
 		return Diagnosis{
 			Health: Unavailable,
 			Reason: reason,
-			NextStep: "start the missing members with their data directories; if they are running, repair the network or their problems; " +
-				"on ephemeral storage, new processes recover the cluster by themselves",
+			NextStep: "if the missing members are running, repair the network or their problems; otherwise start them with their data " +
+				"directories, or on ephemeral storage let new processes recover the cluster by themselves",
 			LastResort: "only if their data is lost for good, see `palisadectl help recover`; a recovery ends all leases",
 		}
 	}

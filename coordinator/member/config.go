@@ -164,7 +164,7 @@ type Config struct {
 	//
 	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all
 	// nodes. admin.Describe warns if the members' values differ. The default is 1 second.
-	// A node without a network uses 100 ms instead, so that it starts sooner, but accepts no shorter TTL for that.
+	// A node without a network uses 100 ms instead, so that it starts sooner. Its shortest TTL is still 4 seconds.
 	ElectionTimeout time.Duration
 
 	// Limits bounds the size and number of requests.

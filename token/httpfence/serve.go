@@ -240,7 +240,7 @@ func (x *exchange) reject(w token.Write, err error) *Problem {
 	case errors.As(err, &stale):
 		x.notify = func() { x.cfg.OnStale(stale) }
 		p = staleProblem(stale)
-	case !errors.Is(err, ErrUnavailable):
+	case !errors.Is(err, ErrUnavailable): // see unavailable
 		p = kindStore.problem("the request was canceled")
 	default:
 		x.notify = func() {

@@ -394,7 +394,7 @@ func TestStatus_ExplainsLostQuorum(t *testing.T) {
 	healthRows(table{writer}, info)
 	statusTable(table{writer}, info)
 	require.NoError(t, writer.Flush())
-	require.Regexp(t, `no quorum in group 2 \(members with a problem: 2,3\)\nNext step: +start (?s:.*)\nLast resort: (?s:.*)ends all leases`, out.String())
+	require.Regexp(t, `no quorum in group 2 \(members with a problem: 2,3\)\nNext step: +if the missing members (?s:.*)\nLast resort: (?s:.*)ends all leases`, out.String())
 }
 
 func TestStatus_ShowsLag(t *testing.T) {

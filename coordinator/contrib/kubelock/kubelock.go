@@ -97,6 +97,8 @@ func reservationFor(leaseDuration time.Duration) time.Duration {
 	return 2 * (leaseDuration.Truncate(time.Second) + time.Second)
 }
 
+// acquire tries the key. If the cluster refuses the request for good, it also ends any call of Run, whose
+// elector would only log the error and retry.
 func (l *Lock) acquire(ctx context.Context, leaseDuration time.Duration) (*coordinator.Lease, error) {
 	reservation := reservationFor(leaseDuration)
 	ttl := reservation + reservation/4 // a renewal provides 0.9 × TTL, minus the time that it takes

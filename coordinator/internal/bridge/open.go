@@ -41,8 +41,9 @@ type LoggerReceiver interface {
 
 // Member is what OpenMember needs to know about a member.
 type Member struct {
-	Node            statemachine.NodeID
-	Name            string
+	Node statemachine.NodeID
+	Name string
+	// ElectionTimeout sets the shortest TTL. A node without a network may run Raft with a shorter one.
 	ElectionTimeout time.Duration
 	MaxTTL          time.Duration
 	// Problems lists the member's invalid settings. OpenMember reports them together with the

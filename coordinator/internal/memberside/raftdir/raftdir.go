@@ -129,9 +129,10 @@ func linkHost(dir, host string) error {
 				linked = true
 				continue
 			}
+		default: // a copy in place of the symlink
 		}
 		if err := os.RemoveAll(path); err != nil {
-			return fmt.Errorf("raftdir: remove old host name symlink: %w", err)
+			return fmt.Errorf("raftdir: remove old host name symlink or its copy: %w", err)
 		}
 	}
 	if !linked {

@@ -31,7 +31,7 @@ func (d Dir) Verify(logFS vfs.FS) error {
 	link := filepath.Join(d.Path, host)
 	paths := []string{dir}
 	// Suppose that a tool has turned the symlink into a directory, and was interrupted before it copied the
-	// replicas. If the log in that directory counted, Prepare would go on to delete it; see linkHost.
+	// replicas. If Verify accepted the log in that directory, linkHost would then delete the only copy.
 	info, err := os.Lstat(link)
 	linkWasCopied := err == nil && info.IsDir()
 	if !linkWasCopied {
