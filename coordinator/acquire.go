@@ -249,7 +249,14 @@ func (c *Coordinator) acquireRequest(ctx context.Context, r *request) (s *leaseS
 		default:
 			s, err = c.acquireWithoutID(ctx, r)
 		}
-		if err == nil || !r.view.superseded.Load() || ctx.Err() != nil || errors.Is(err, ErrRevoked) {
+		superseded := err != nil && r.view.superseded.Load() && !errors.Is(err, ErrRevoked)
+		// A recovery ends the caller's outer lease, which cancels ctx, and fails the request in the same
+		// moment. Without the cancellation the call would go on, so that is what it reports.
+		var failed *Error
+		if superseded && errors.Is(contextError(ctx), context.Canceled) && errors.As(err, &failed) {
+			return nil, r.error(failed.Outcome, contextError(ctx))
+		}
+		if !superseded || ctx.Err() != nil {
 			if errors.Is(err, ErrWouldDeadlock) {
 				c.counters.deadlocks.Add(1)
 			}

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/fstest"
 	"testing/synctest"
@@ -236,6 +237,40 @@ func TestRecovery_SoleMemberWithoutNetwork(t *testing.T) {
 		harness.Recover(t, c, replace)
 		require.Greater(t, nextToken(t, c), before)
 		require.EqualValues(t, 1, c.Status().Generation)
+	})
+}
+
+// A justCanceled context has an error once canceled is set, but has not woken those who wait for it yet.
+type justCanceled struct {
+	context.Context
+	canceled atomic.Bool
+}
+
+func (c *justCanceled) Err() error {
+	if c.canceled.Load() {
+		return context.Canceled
+	}
+	return nil
+}
+
+// A recovery ends an outer lease, and so cancels a nested Acquire at the moment at which its request fails.
+func TestRecovery_CanceledAcquireIsNoOutage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newRecoveryCluster(t)
+		n := c.Node(1)
+		n.Acquire(t, "key")
+		ctx := &justCanceled{Context: context.Background()}
+		result := harness.Go(func() error {
+			_, err := n.Coordinator().Acquire(ctx, "key")
+			return err
+		})
+		n.WaitQueueLen(t, "key", 1)
+		ctx.canceled.Store(true)
+		harness.Recover(t, n.Coordinator(), replace)
+		err := <-result
+		require.ErrorIs(t, err, context.Canceled)
+		require.NotErrorIs(t, err, coordinator.ErrUnavailable)
 	})
 }
 
