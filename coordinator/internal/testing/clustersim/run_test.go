@@ -127,6 +127,7 @@ func (r *run) runRounds() {
 		if r.t.Failed() {
 			return
 		}
+		fmt.Print(roundMarker)
 		last := i == len(r.rounds)-1
 		r.rng = newRand(planned.seed, 0)
 		r.round(planned)

@@ -26,6 +26,8 @@ const (
 	// childVariable is set in the environment of a child, to the directory that it may use.
 	childVariable = "PALISADE_SIMULATION_DIR"
 	resultFile    = "result.json"
+	// roundMarker is what a child prints when it begins a round. It is one byte, so that a pipe cannot split it.
+	roundMarker = "\x1e"
 )
 
 // input is everything that determines a run. Each field has a flag.
@@ -115,6 +117,10 @@ func (res result) failureKind() string {
 
 // runProcess runs a child and waits for its result.
 func runProcess(in input) (res result) {
+	p, err := newPlan(in)
+	if err != nil {
+		return result{failure: err.Error()}
+	}
 	binary, err := os.Executable()
 	if err != nil {
 		return result{failure: err.Error()}
@@ -125,11 +131,16 @@ func runProcess(in input) (res result) {
 	}
 	defer os.RemoveAll(dir)
 
-	// Virtual time stops if a run deadlocks or spins, so no check inside the bubble can fail.
-	ctx, cancel := context.WithTimeout(context.Background(), *seedTimeout)
+	// Virtual time stops if a run deadlocks or spins, so no check inside the bubble can fail. The limit is
+	// for each round, because some seeds need minutes of CPU time in all. On a busy machine, a limit for
+	// the whole seed would fail those while they make progress.
+	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+	hang := time.AfterFunc(*roundTimeout, cancel)
+	defer hang.Stop()
+	longestRun := time.Duration(1+len(p.rounds)) * *roundTimeout // the bootstrap precedes the rounds
 	args := append(in.flags(), "-test.run=^TestSimulation$", fmt.Sprint("-log=", *logBytes))
-	args = append(args, fmt.Sprint("-test.timeout=", 2**seedTimeout)) // in case this process is killed
+	args = append(args, fmt.Sprint("-test.timeout=", 2*longestRun)) // in case this process is killed
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints all stacks
 	cmd.WaitDelay = 10 * time.Second
@@ -143,8 +154,11 @@ func runProcess(in input) (res result) {
 	} else {
 		cmd.Env = append(cmd.Env, childVariable+"="+dir)
 	}
-	output, runErr := cmd.CombinedOutput()
-	res.output = string(output)
+	output := &childOutput{onRound: func() { hang.Reset(*roundTimeout) }}
+	cmd.Stdout = output
+	cmd.Stderr = output
+	runErr := cmd.Run()
+	res.output = output.text.String()
 	if state := cmd.ProcessState; state != nil {
 		res.cpu = state.UserTime() + state.SystemTime()
 	}
@@ -156,13 +170,28 @@ func runProcess(in input) (res result) {
 	switch {
 	case runErr == nil && err == nil:
 	case ctx.Err() != nil:
-		res.failure = fmt.Sprintf("test timed out after %v of real time", *seedTimeout)
+		res.failure = fmt.Sprintf("test timed out after %v of real time in one round", *roundTimeout)
 	case describeFailure(res.output) != "":
 		res.failure = describeFailure(res.output)
 	default:
 		res.failure = errors.Join(runErr, err).Error()
 	}
 	return res
+}
+
+// childOutput collects what a child prints, and calls onRound in place of storing a roundMarker.
+type childOutput struct {
+	text    strings.Builder
+	onRound func()
+}
+
+func (o *childOutput) Write(data []byte) (int, error) {
+	text := strings.ReplaceAll(string(data), roundMarker, "")
+	if len(text) < len(data) {
+		o.onRound()
+	}
+	o.text.WriteString(text)
+	return len(data), nil
 }
 
 // runChild is the test in a child process.
