@@ -46,7 +46,7 @@ func TestHealth_NoQuorum(t *testing.T) {
 		require.Contains(t, section(page, "members"), "Last error of node-3:")
 
 		s.Node(2).Kill()
-		s.awaitState(1, `no quorum with 1 of 3 voters.*The cluster is unavailable.*no answer from node-2:7400, node-3:7400.*may be cut off`)
+		s.awaitState(1, `no quorum with 1 of 3 voters.*The cluster is unavailable.*no answer from node-2:7400 \(last known as node-2\), node-3:7400.*may be cut off`)
 		require.Regexp(t, "no quorum with 1 of 3 voters: see `palisadectl status`; cannot reach node-2: .*node-3", s.coordinator(1).Ready().Error())
 		s.awaitState(client, `This process:.*cannot reach a leader with a quorum`)
 

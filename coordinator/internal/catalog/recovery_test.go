@@ -284,6 +284,14 @@ func TestOutage(t *testing.T) {
 	require.Empty(t, d.Outage(r))
 }
 
+func TestOutage_NamesSilentMember(t *testing.T) {
+	c := clusterOf(t, 1, 2, 3)
+	c.Members[1].Name = "pod-b"
+	r := roundOf(c, 1)
+	r.Lookup.Addresses = append(r.Lookup.Addresses, address(2), "unknown:1")
+	require.Contains(t, new(Decider).Outage(r), "no answer from "+address(2)+" (last known as pod-b), unknown:1, which")
+}
+
 func TestPlanRecovery(t *testing.T) {
 	stopped := []string{address(2)}
 	for want, tc := range map[string]struct {

@@ -110,14 +110,20 @@ func (r Round) Silent() []string {
 	return sortedSet(append(unanswered, listed.Unresolved...))
 }
 
-// describeSilent describes a result of Silent that is not empty.
+// describeSilent describes a result of Silent that is not empty. It gives addresses, which an Order needs, and adds
+// the name of any missing member that had the address. A new process may have taken it since.
 func (r Round) describeSilent(silent []string) string {
 	const maxNamed = 8
 	unresolved := r.listed().Unresolved
+	missing := r.Missing()
 	var names []string
 	for _, address := range silent[:min(len(silent), maxNamed)] {
-		if slices.Contains(unresolved, address) {
+		m, known := find(missing, func(m Member) bool { return m.Address == address })
+		switch {
+		case slices.Contains(unresolved, address):
 			address += " (a process cannot resolve this seed: check Seeds and DNS)"
+		case known:
+			address += " (last known as " + m.Label() + ")"
 		}
 		names = append(names, address)
 	}
