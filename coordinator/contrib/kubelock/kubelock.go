@@ -46,7 +46,8 @@ type Lock struct {
 	identity      string
 	leaseDuration time.Duration
 
-	// stopRun ends a call of Run, with the error that it returns. Only the elector's goroutine uses the field.
+	// stopRun ends a call of Run, with the error that it returns. It needs no mutex, because the
+	// elector calls Get and Update on the goroutine of Run.
 	stopRun context.CancelCauseFunc
 
 	term    atomic.Pointer[term] // the latest, which may have ended; nil before the first
@@ -97,8 +98,14 @@ func reservationFor(leaseDuration time.Duration) time.Duration {
 	return 2 * (leaseDuration.Truncate(time.Second) + time.Second)
 }
 
-// acquire tries the key. If the cluster refuses the request for good, it also ends any call of Run, whose
-// elector would only log the error and retry.
+// stopIfPermanent ends any call of Run if a retry cannot overcome err. The elector would log it and retry indefinitely.
+func (l *Lock) stopIfPermanent(err error) {
+	if errors.Is(err, coordinator.ErrInvalid) || errors.Is(err, coordinator.ErrPermissionDenied) || errors.Is(err, coordinator.ErrClosed) {
+		l.stopRun(err)
+	}
+}
+
+// acquire tries the key, with a TTL that covers the reservation.
 func (l *Lock) acquire(ctx context.Context, leaseDuration time.Duration) (*coordinator.Lease, error) {
 	reservation := reservationFor(leaseDuration)
 	ttl := reservation + reservation/4 // a renewal provides 0.9 × TTL, minus the time that it takes
@@ -106,8 +113,8 @@ func (l *Lock) acquire(ctx context.Context, leaseDuration time.Duration) (*coord
 	if errors.Is(err, coordinator.ErrInvalid) || errors.Is(err, coordinator.ErrPermissionDenied) {
 		err = fmt.Errorf("kubelock: %w; a LeaseDuration of %v needs a TTL of %v, so if that is too long, "+
 			"lower LeaseDuration (to 23s for a limit of 1m) or raise the limit", err, leaseDuration, ttl)
-		l.stopRun(err)
 	}
+	l.stopIfPermanent(err)
 	return lease, err
 }
 
@@ -117,7 +124,7 @@ func (l *Lock) acquire(ctx context.Context, leaseDuration time.Duration) (*coord
 //
 // Run returns nil after ctx is done, or OnStartedLeading has returned by itself. It returns
 // [coordinator.ErrLeaseLost] if the leadership was lost, and fails like [New] if config is invalid or no
-// election can succeed.
+// election can succeed, as after [coordinator.Coordinator.Close].
 func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConfig) error {
 	config.Lock = l
 	config.LeaseDuration = cmp.Or(config.LeaseDuration, l.leaseDuration)
@@ -156,6 +163,11 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 	}
 	elector.Run(running)
 	stop(errLeadershipLost) // unless there is an earlier cause
+	// The elector makes no more updates. If the work outlasted the last reservation, the timer would
+	// release the key, and a second leader would start beside it.
+	if t := l.term.Load(); t != nil {
+		t.expiry.Stop()
+	}
 	working <- struct{}{}
 
 	releasing, cancel := context.WithTimeout(context.WithoutCancel(ctx), config.RetryPeriod)
@@ -217,6 +229,7 @@ func (l *Lock) holder(ctx context.Context) (string, error) {
 		return "", nil
 	}
 	info, err := l.c.Inspect(ctx, l.key)
+	l.stopIfPermanent(err)
 	if err != nil || info.Holder == nil {
 		return "", err
 	}

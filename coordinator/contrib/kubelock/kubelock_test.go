@@ -177,7 +177,7 @@ func TestNew_RejectsLeaseDurationBeyondMaxTTL(t *testing.T) {
 }
 
 func TestRun_FreesKeyWhenWorkHasStopped(t *testing.T) {
-	const windDown = 10 * time.Second
+	const windDown = time.Minute // longer than the reservation and the TTL
 	synctest.Test(t, func(t *testing.T) {
 		c := locktest.New(t, 3)
 		elected := make(chan context.CancelFunc)
@@ -241,5 +241,18 @@ func TestRun_ReturnsRefusalAfterOutage(t *testing.T) {
 		defer cancel()
 		err := lock.Run(ctx, runConfig(func(context.Context) { t.Error("elected") }))
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
+	})
+}
+
+// An elector that cannot read the key never tries to acquire it.
+func TestRun_ReturnsRefusalOfRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := locktest.New(t, 1).Node(1)
+		lock := newLock(t, n, 15*time.Second)
+		n.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		err := lock.Run(ctx, runConfig(func(context.Context) { t.Error("elected") }))
+		require.ErrorIs(t, err, coordinator.ErrClosed)
 	})
 }
