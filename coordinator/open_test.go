@@ -263,19 +263,36 @@ func TestOpen_AfterMoveThatFollowsLinks(t *testing.T) {
 	require.NoError(t, exec.Command("cp", "-RL", original, moved).Run())
 	require.False(t, runJob(moved), "the minimum hold was lost")
 
-	// If the replicas were not copied, the directory that the link has become must not be deleted.
-	interrupted := filepath.Join(t.TempDir(), "interrupted")
-	require.NoError(t, exec.Command("cp", "-RL", original, interrupted).Run())
-	raftDir := filepath.Join(protocoltest.StorePath(interrupted), "raft")
-	replicas := filepath.Join(raftDir, "replicas")
-	require.NoError(t, os.RemoveAll(replicas))
-	_, err := member.Open(t.Context(), member.Config{Dir: interrupted, Size: 1})
-	require.ErrorIs(t, err, member.ErrDirectoryCorrupt)
-	require.ErrorContains(t, err, "only copy")
-	host, err := os.Hostname()
-	require.NoError(t, err)
-	require.NoError(t, os.Rename(filepath.Join(raftDir, host), replicas))
-	require.False(t, runJob(interrupted), "the minimum hold was lost")
+	// If the replicas were not copied in full, the directory that the link has become must not be deleted.
+	const logFiles = "replicas/*/raftlog/[0-9S]*" // the write-ahead logs, and the record of their lengths
+	truncate := func(path string) error { return os.Truncate(path, 0) }
+	for _, tc := range []struct {
+		pattern string
+		damage  func(path string) error
+	}{
+		{"replicas", os.RemoveAll},
+		{logFiles, os.Remove},
+		{logFiles, truncate},
+	} {
+		interrupted := filepath.Join(t.TempDir(), "interrupted")
+		require.NoError(t, exec.Command("cp", "-RL", original, interrupted).Run())
+		raftDir := filepath.Join(protocoltest.StorePath(interrupted), "raft")
+		paths, err := filepath.Glob(filepath.Join(raftDir, tc.pattern))
+		require.NoError(t, err)
+		for _, path := range paths {
+			require.NoError(t, tc.damage(path))
+		}
+		_, err = member.Open(t.Context(), member.Config{Dir: interrupted, Size: 1})
+		require.ErrorIs(t, err, member.ErrDirectoryCorrupt)
+		require.ErrorContains(t, err, "only copy")
+
+		host, err := os.Hostname()
+		require.NoError(t, err)
+		replicas := filepath.Join(raftDir, "replicas")
+		require.NoError(t, os.RemoveAll(replicas))
+		require.NoError(t, os.Rename(filepath.Join(raftDir, host), replicas))
+		require.False(t, runJob(interrupted), "the minimum hold was lost")
+	}
 }
 
 func TestOpen_SingleNodeHasShortestTTLOfCluster(t *testing.T) {

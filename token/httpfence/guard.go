@@ -261,8 +261,10 @@ func (g *Guard) accept(ctx context.Context, w token.Write, check fenceCheck) err
 
 // unavailable wraps err in ErrUnavailable, unless it reports only that the caller has canceled ctx.
 func unavailable(ctx context.Context, err error) error {
-	if errors.Is(err, context.Canceled) && errors.Is(ctx.Err(), context.Canceled) {
-		return err
+	canceled := errors.Is(ctx.Err(), context.Canceled)
+	reportsContext := errors.Is(err, context.Canceled) || errors.Is(err, context.Cause(ctx)) // an http.Client returns the cause
+	if canceled && reportsContext {
+		return ctx.Err()
 	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, err)
 }

@@ -135,7 +135,8 @@ const maxProblemBytes = 64 << 10
 
 // Error returns a [*Problem] if resp is a guard's problem document, and closes
 // the body. For any other response it returns nil and leaves the body readable. A
-// truncated or malformed problem document returns [token.ErrUnknownOutcome].
+// truncated or malformed problem document returns [token.ErrUnknownOutcome]. So does every rejection of
+// a HEAD request, whose response has no body: use resp.StatusCode for those.
 //
 // A nil result does not mean that the request has succeeded, so check resp.StatusCode too.
 func Error(resp *http.Response) error {

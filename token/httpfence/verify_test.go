@@ -62,10 +62,10 @@ func TestConfig_Verify(t *testing.T) {
 
 func TestGuard_CancellationIsNoFailure(t *testing.T) {
 	var log bytes.Buffer
-	ctx, cancel := context.WithCancel(t.Context())
+	ctx, cancel := context.WithCancelCause(t.Context())
 	verify := func(ctx context.Context, _ token.Write) error {
-		cancel()
-		return ctx.Err()
+		cancel(errors.New("another task has failed"))
+		return context.Cause(ctx) // as an http.Client does
 	}
 	s := newService(t, httpfence.Config{Verify: verify, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	req := httptest.NewRequestWithContext(ctx, http.MethodPut, "/documents/7", nil)

@@ -29,17 +29,12 @@ func (d Dir) Verify(logFS vfs.FS) error {
 		return err
 	}
 	link := filepath.Join(d.Path, host)
-	paths := []string{dir}
-	// Suppose that a tool has turned the symlink into a directory, and was interrupted before it copied the
-	// replicas. If Verify accepted the log in that directory, linkHost would then delete the only copy.
-	info, err := os.Lstat(link)
-	linkWasCopied := err == nil && info.IsDir()
-	if !linkWasCopied {
-		paths = append(paths, filepath.Join(link, filepath.Base(dir)))
+	if err := d.checkCopiedLink(link); err != nil {
+		return err
 	}
 	exists := false
 	var snapshots []raftpb.Snapshot
-	for _, dir := range paths {
+	for _, dir := range []string{dir, filepath.Join(link, filepath.Base(dir))} {
 		exists, snapshots, err = raftlog.Verify(dir, raftlog.Options{FS: logFS})
 		if err != nil {
 			return cmp.Or(Classify(d.Path, err), err)
@@ -49,9 +44,6 @@ func (d Dir) Verify(logFS vfs.FS) error {
 		}
 	}
 	if !exists && d.HasRun {
-		if linkWasCopied {
-			return fmt.Errorf("%w; %s is not a symlink, and may be the only copy of the replicas: rename it to %s", d.NoLogError(), link, replicasDir)
-		}
 		return d.NoLogError()
 	}
 	for _, snapshot := range snapshots {
@@ -60,6 +52,37 @@ func (d Dir) Verify(logFS vfs.FS) error {
 		}
 	}
 	return filepath.WalkDir(dir, verifySnapshotFlag)
+}
+
+// checkCopiedLink returns an error if link is a directory with data that replicasDir lacks. Otherwise:
+//
+//  1. A tool that follows links moves the data directory. It turns the symlink into a full copy of the replicas.
+//  2. It is interrupted in replicasDir itself. What it has written there can look like a valid, shorter log.
+//  3. linkHost deletes the full copy, and the node grants a key that is still held.
+func (d Dir) checkCopiedLink(link string) error {
+	info, err := os.Lstat(link)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil || !info.IsDir() {
+		return err
+	}
+	return fs.WalkDir(os.DirFS(link), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		copied, err := entry.Info()
+		if err != nil {
+			return err
+		}
+		kept, err := os.Stat(filepath.Join(d.Path, replicasDir, name))
+		truncated := err == nil && kept.Size() < copied.Size()
+		if truncated || errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("%w: %s is not a symlink, and has the only copy of %s: "+
+				"repeat the move of the data directory, or delete %[2]s if the move was complete", ErrCorrupt, link, name)
+		}
+		return err
+	})
 }
 
 // snapshotFlagFile marks the directory of a snapshot that may not be in the log store yet. It has
