@@ -250,8 +250,9 @@ func (c *Coordinator) acquireRequest(ctx context.Context, r *request) (s *leaseS
 			s, err = c.acquireWithoutID(ctx, r)
 		}
 		superseded := err != nil && r.view.superseded.Load() && !errors.Is(err, ErrRevoked)
-		// A recovery ends the caller's outer lease, which cancels ctx, and fails the request in the same
-		// moment. Without the cancellation the call would go on, so that is what it reports.
+		// A request that a recovery has failed is repeated below, so its error normally stays hidden. But
+		// the recovery also ends the caller's outer lease, which cancels ctx. The call then ends only because
+		// of that cancellation, and must not report an outage.
 		var failed *Error
 		if superseded && errors.Is(contextError(ctx), context.Canceled) && errors.As(err, &failed) {
 			return nil, r.error(failed.Outcome, contextError(ctx))

@@ -122,6 +122,17 @@ func TestEnsureRemaining_LossIsNotUnavailable(t *testing.T) {
 	})
 }
 
+func TestEnsureRemaining_EarlierLossIsNoCancellation(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		lease := mustAcquire(t, c, key1)
+		b.setFault(1, dropProposal)
+		<-lease.Context().Done()
+		err := lease.EnsureRemaining(lease.Context(), time.Second)
+		require.ErrorIs(t, err, ErrLeaseLost)
+		require.NotErrorIs(t, err, context.Canceled)
+	})
+}
+
 func TestLookupRequest_TracksRequest(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		expect := func(key, id string, want RequestInfo) {

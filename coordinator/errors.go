@@ -55,7 +55,7 @@ var (
 	//
 	// A context that derives from a lease through context.WithoutCancel is for work that outlives the
 	// lease. A call with such a context waits for its turn, so the holder must not wait for that call.
-	// A wrapper that does not embed its parent context can hide WithoutCancel, so apply that last.
+	// A wrapper that does not embed its parent context can hide WithoutCancel, so call WithoutCancel last.
 	ErrWouldDeadlock = errors.New("deadlock")
 
 	// ErrModeMismatch means that a key was used both as a semaphore and as a lock, or with two
@@ -124,8 +124,9 @@ type Outcome uint8
 
 // The outcomes.
 const (
-	// OutcomeUnknown means that the operation may have taken effect. No cleanup is
-	// needed: the Coordinator withdraws a failed acquire and retries a failed release.
+	// OutcomeUnknown means that the operation may have taken effect. The Coordinator withdraws
+	// a failed acquire and retries a failed [Lease.Release], so those need no cleanup. It does
+	// neither for [Lease.Detach] and [Coordinator.ReleaseDetached].
 	OutcomeUnknown Outcome = iota
 
 	// OutcomeNotApplied means that the operation had no effect.

@@ -59,8 +59,8 @@ type RequestMeta struct {
 	Group     int         // the first key's group, or 0 if a client has not connected
 	Token     token.Token // the first key's token, or 0 before it is granted
 	Access    Access      // of the first key
-	// Context is the context of the acquire call. Use it only for its values.
-	Context context.Context
+	// Context is the context of the acquire call. Use it only for its values. JSON omits it.
+	Context context.Context `json:"-"`
 }
 
 // StateEvent reports a state transition of a request or its lease:
@@ -164,6 +164,8 @@ type LeaderEvent struct {
 	// LeaderName is the member.Config.Name of Leader, as in admin.Cluster.Label. It is empty if Leader is 0.
 	LeaderName string
 	Term       uint64
+	// ClusterID is the cluster that Term belongs to. A recovery starts a new one, whose terms begin again.
+	ClusterID ClusterID
 }
 
 // DroppedEvent reports the number of events dropped because the Observer was slow.

@@ -24,10 +24,11 @@ import (
 // a single goroutine passes inputs to it and performs the effects that it
 // returns.
 type group struct {
-	c     *Coordinator
-	view  *clusterView
-	id    statemachine.GroupID
-	route *router.Route
+	c       *Coordinator
+	view    *clusterView
+	id      statemachine.GroupID
+	route   *router.Route
+	cluster ClusterID
 	// inputs never blocks, so the apply loop may add to it. Its length is bounded indirectly, by the
 	// open calls and the unprocessed log entries.
 	inputs        *wait.Queue[input]
@@ -85,6 +86,7 @@ func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *gr
 		view:          v,
 		id:            route.Group,
 		route:         route,
+		cluster:       ClusterID(cluster.ID),
 		inputs:        wait.NewQueue[input](),
 		stop:          make(chan struct{}),
 		stopped:       make(chan struct{}),
@@ -496,7 +498,7 @@ func (g *group) Installed(state statemachine.SessionState) {
 // Leader implements router.Sink.
 func (g *group) Leader(info protocol.LeaderInfo) {
 	g.c.counters.leaderChanges.Add(1)
-	e := &LeaderEvent{At: time.Now(), Group: int(g.id), Leader: NodeID(info.Leader), Term: info.Term}
+	e := &LeaderEvent{At: time.Now(), Group: int(g.id), Leader: NodeID(info.Leader), Term: info.Term, ClusterID: g.cluster}
 	if info.Leader != 0 {
 		e.LeaderName = g.route.Label(info.Leader)
 	}

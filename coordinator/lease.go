@@ -173,8 +173,8 @@ func (l *Lease) Release(ctx context.Context) error {
 	return l.s.release(ctx)
 }
 
-// MarkInterrupted makes the lease's lock-delay apply even after Release, as it does after a panic in Do.
-// Call it if the work was aborted, so that its requests may still be on their way; see [WithLockDelay].
+// MarkInterrupted makes a later Release apply the lease's lock-delay, as a panic in Do does. Call it if the work
+// was aborted, so that its requests may still be on their way; see [WithLockDelay]. After Release it has no effect.
 func (l *Lease) MarkInterrupted() { l.s.markInterrupted() }
 
 // ReleaseAsync is like Release but does not wait for the commit.

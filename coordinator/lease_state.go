@@ -392,6 +392,11 @@ func (s *leaseState) remainingLocked(now clock.Instant) time.Duration {
 // ensureRemaining implements Lease.EnsureRemaining.
 func (s *leaseState) ensureRemaining(ctx context.Context, d time.Duration) error {
 	const op = "EnsureRemaining"
+	// The end of a lease cancels the contexts that derive from it. A caller that got context.Canceled
+	// would take the loss for its own cancellation, so the lease is checked before ctx.
+	if err := s.err(); err != nil {
+		return s.error(op, OutcomeNotApplied, err)
+	}
 	if err := checkContext(ctx, op, s.keys...); err != nil {
 		return err
 	}

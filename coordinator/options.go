@@ -247,7 +247,7 @@ func (l ttlLimits) check(ttl time.Duration) error {
 	}
 	err := fmt.Errorf("TTL is %v: must be %v (4 election timeouts) to %v (Config.MaxTTL)", ttl, l.min, l.max)
 	if ttl > l.max {
-		return fmt.Errorf("%w, which an existing cluster raises only with `palisadectl recover --replace`", err)
+		return fmt.Errorf("%w: lower it, since a lease is renewed for as long as it is held", err)
 	}
 	return err
 }

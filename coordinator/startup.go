@@ -85,10 +85,14 @@ func (c *Coordinator) checkStarted() error {
 // with which it began. Every acquire of the new processes then fails, so the rollout must stop.
 func (c *Coordinator) checkTTL() error {
 	limits, _ := c.ttlLimits(c.view())
-	if err := limits.check(c.cfg.TTL); err != nil {
-		return fmt.Errorf("%w: %w", ErrInvalid, err)
+	err := limits.check(c.cfg.TTL)
+	if err == nil {
+		return nil
 	}
-	return nil
+	if c.cfg.TTL > limits.max {
+		err = fmt.Errorf("%w; an existing cluster raises its MaxTTL only with `palisadectl recover --replace`, which ends all leases", err)
+	}
+	return fmt.Errorf("%w: %w", ErrInvalid, err)
 }
 
 // lacksQuorum reports whether a process that has not started knows no cluster, or a group of which it

@@ -242,6 +242,15 @@ func TestStarted_FailsWithTTLThatClusterRefuses(t *testing.T) {
 	})
 }
 
+func TestAcquire_LongTTLAdvisesNoRecovery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := locktest.New(t, 1).Node(1).Coordinator()
+		_, err := c.Acquire(t.Context(), "key", coordinator.WithTTL(5*time.Minute))
+		require.ErrorIs(t, err, coordinator.ErrInvalid)
+		require.NotContains(t, err.Error(), "recover", "that would end all leases")
+	})
+}
+
 func TestAcquire_BurstWithShortDeadlinesIsNoOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := locktest.New(t, 3)

@@ -152,6 +152,16 @@ func TestStateEvent_JSONHasErrorMessage(t *testing.T) {
 	require.EqualValues(t, 7, fields["Request"])
 }
 
+func TestStateEvent_JSONOmitsContext(t *testing.T) {
+	ctx := struct {
+		context.Context
+		Password string
+	}{t.Context(), "secret"}
+	encoded, err := json.Marshal(&coordinator.StateEvent{RequestMeta: coordinator.RequestMeta{Context: ctx}})
+	require.NoError(t, err)
+	require.NotContains(t, string(encoded), ctx.Password)
+}
+
 func TestWaitReady_WipedMemberWithoutQuorum(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, n := memberRole.setup(t, 3, oneGroup)

@@ -29,7 +29,7 @@ func (c *Cluster) Delay(from, to int, shortest, longest time.Duration) {
 }
 
 // Limit limits the bandwidth from one node to another, in bytes per second. The connections share
-// it equally.
+// it equally. Zero removes the limit.
 func (c *Cluster) Limit(from, to, bytesPerSecond int) {
 	c.t.Helper()
 	c.memory("Limit").Limit(c.address(from), c.address(to), bytesPerSecond)

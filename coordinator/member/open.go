@@ -68,11 +68,8 @@ func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 	networkedElection := cfg.networkedElectionTimeout()
 	cfg = cfg.withDefaults()
 	problems := cfg.validate()
-	var node statemachine.NodeID
-	if ctx != nil { // OpenMember reports a nil context
-		random := 1 + rand.N(catalog.NodeID(catalog.MaxNodeID))
-		node = cmp.Or(datadir.Node(cfg.Dir), hooks.From(ctx).Node, random)
-	}
+	random := 1 + rand.N(catalog.NodeID(catalog.MaxNodeID))
+	node := cmp.Or(datadir.Node(cfg.Dir), hooks.From(ctx).Node, random)
 	return opener.OpenMember(ctx, cfg.common(), bridge.Member{
 		Node:            node,
 		Name:            cfg.Name,

@@ -54,7 +54,7 @@ type Metrics struct {
 	attached atomic.Pointer[statusCollector]
 
 	mu    sync.Mutex
-	terms map[int]uint64 // highest term seen, by group
+	terms map[raftGroup]uint64 // highest term seen, by group
 }
 
 // New returns a Metrics with all counters at zero.
@@ -81,7 +81,7 @@ func New() *Metrics {
 		losses: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: namespace, Name: "leases_lost_total", Help: "Leases lost, by reason.",
 		}, []string{"reason"}),
-		terms: make(map[int]uint64),
+		terms: make(map[raftGroup]uint64),
 	}
 	// Initialize all label values so that increase() detects the first event.
 	for result := coordinator.ResultOther; result <= coordinator.ResultClosed; result++ {
@@ -164,7 +164,7 @@ func (m *Metrics) Observe(e coordinator.Event) {
 		m.expiries.Add(float64(e.Leases))
 	case *coordinator.LeaderEvent:
 		m.leaderChanges.Inc()
-		if m.advanceTerm(e.Group, e.Term) {
+		if m.advanceTerm(raftGroup{e.ClusterID, e.Group}, e.Term) {
 			m.elections.Inc()
 		}
 	case *coordinator.DroppedEvent:
@@ -172,8 +172,15 @@ func (m *Metrics) Observe(e coordinator.Event) {
 	}
 }
 
+// raftGroup identifies a sequence of terms. After a recovery the terms begin again, so the group's number
+// alone would hide the new cluster's elections until it had passed the old one's term.
+type raftGroup struct {
+	cluster coordinator.ClusterID
+	number  int
+}
+
 // advanceTerm records a group's term and reports whether it increased.
-func (m *Metrics) advanceTerm(group int, term uint64) bool {
+func (m *Metrics) advanceTerm(group raftGroup, term uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if term <= m.terms[group] {

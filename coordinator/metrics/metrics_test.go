@@ -154,6 +154,27 @@ func TestMetrics_SharedByNodes(t *testing.T) {
 	require.Equal(t, 500.0, scrape(t, m)["elections_total"])
 }
 
+func TestMetrics_CountsElectionsAfterRecovery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := metrics.New()
+		c := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
+			cfg.Groups = 1
+			cfg.Observers = []coordinator.Observer{m}
+		}))
+		node := c.Node(1).Coordinator()
+		synctest.Wait()
+		before := scrape(t, m)["elections_total"]
+		require.Positive(t, before)
+
+		plan, err := admin.PlanRecovery(t.Context(), node, admin.RecoveryOptions{Replace: true})
+		require.NoError(t, err)
+		require.NoError(t, plan.Execute(t.Context(), nil))
+		require.NoError(t, node.WaitReady(t.Context()))
+		synctest.Wait()
+		require.Greater(t, scrape(t, m)["elections_total"], before)
+	})
+}
+
 func TestMetrics_Status(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := metrics.New()

@@ -70,8 +70,8 @@ type Options struct {
 	NormalizeKey func(key string) string
 }
 
-// New returns an observer that creates spans using provider. It is stateless and
-// may be shared by several nodes.
+// New returns an observer that creates spans using provider, which must not be nil. It is
+// stateless and may be shared by several nodes.
 func New(provider trace.TracerProvider, o Options) coordinator.TracePropagator {
 	return &observer{tracer: provider.Tracer(scope), options: o}
 }
