@@ -109,12 +109,15 @@ func TestSession_RenewsWhateverTheMemberDoes(t *testing.T) {
 func TestSession_OnlyRoutineRenewalsMayWait(t *testing.T) {
 	const ttl = 8 * time.Second
 	due := at(ttl / 4)
-	delay := func(late time.Duration, input func(*Session)) time.Duration {
+	sendsAfter := func(late time.Duration, input func(*Session)) []Send {
 		fx := newFixture(t)
 		fx.session.Acquire(1, waitFor("k", ttl), 0)
 		fx.settle(0)
 		input(fx.session)
-		sends := only[Send](fx.flush(due.Add(late)))
+		return only[Send](fx.flush(due.Add(late)))
+	}
+	delay := func(late time.Duration, input func(*Session)) time.Duration {
+		sends := sendsAfter(late, input)
 		return sends[len(sends)-1].Delay
 	}
 	require.Equal(t, ttl/100, delay(0, func(*Session) {}))
@@ -123,6 +126,10 @@ func TestSession_OnlyRoutineRenewalsMayWait(t *testing.T) {
 	require.Zero(t, delay(0, func(s *Session) { s.Acquire(2, waitFor("l", ttl), due) }), "command")
 	require.Equal(t, ttl/100, delay(0, func(s *Session) { s.Resend(due) }), "failover")
 	require.Equal(t, ttl/100, delay(ttl/5, func(s *Session) { s.Flush(due) }), "retry")
+
+	// The router lets a renewal wait too, even if it has no delay.
+	roundTrip := sendsAfter(0, func(s *Session) { s.RoundTrip(2, due) })[0]
+	require.False(t, roundTrip.Renewal)
 }
 
 func TestSession_FitsCreditToLink(t *testing.T) {
