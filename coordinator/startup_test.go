@@ -253,18 +253,28 @@ func TestAcquire_LongTTLAdvisesNoRecovery(t *testing.T) {
 
 func TestAcquire_BurstWithShortDeadlinesIsNoOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := locktest.New(t, 3)
-		c.Delay(1, 2, time.Millisecond, time.Millisecond)
-		c.Delay(1, 3, time.Millisecond, time.Millisecond)
+		const latency = 10 * time.Millisecond
+		c := locktest.New(t, 1)
+		client := c.AddClient()
+		_, err := client.Coordinator().Acquire(t.Context(), "{tag}") // opens the session
+		require.NoError(t, err)
 		time.Sleep(5 * time.Second)
-		// Together, the calls exceed what a session may send without credit.
-		metadata := coordinator.WithMetadata(strings.Repeat("m", 1000))
-		nothing := func(context.Context, *coordinator.Lease) error { return nil }
+		c.Delay(client.ID(), 1, latency, latency)
+		// One call uses up what a session may send without credit, and no credit arrives in time. With small
+		// calls, the first batch could leave room, and the others would wait only for the next batch.
+		var keys []string
+		for i := range 64 {
+			keys = append(keys, fmt.Sprintf("{tag}%0500d", i))
+		}
+		// The session stops waiting for credit when its last call gives up, so half of them outlast the others.
+		timeouts := []time.Duration{latency / 10, latency / 2}
+		nothing := func(context.Context, *coordinator.LeaseSet) error { return nil }
 		var calls sync.WaitGroup
 		var overloaded atomic.Bool
-		for i := range 400 {
+		for i := range 20 {
 			calls.Go(func() {
-				err := c.Node(1).Coordinator().Do(t.Context(), fmt.Sprint(i), nothing, metadata, coordinator.WithWaitTimeout(3*time.Millisecond))
+				timeout := coordinator.WithWaitTimeout(timeouts[i%len(timeouts)])
+				err := client.Coordinator().DoAll(t.Context(), keys, nothing, timeout)
 				assert.NotErrorIs(t, err, coordinator.ErrUnavailable)
 				if strings.Contains(fmt.Sprint(err), "overloaded") {
 					overloaded.Store(true)
