@@ -127,7 +127,6 @@ func (r *run) runRounds() {
 		if r.t.Failed() {
 			return
 		}
-		fmt.Print(roundMarker)
 		last := i == len(r.rounds)-1
 		r.rng = newRand(planned.seed, 0)
 		r.round(planned)

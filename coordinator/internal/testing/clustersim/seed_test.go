@@ -26,8 +26,8 @@ const (
 	// childVariable is set in the environment of a child, to the directory that it may use.
 	childVariable = "PALISADE_SIMULATION_DIR"
 	resultFile    = "result.json"
-	// roundMarker is what a child prints when it begins a round. It is one byte, so that a pipe cannot split it.
-	roundMarker = "\x1e"
+	// progressMarker is what a child prints at each call of run.sleep. It is one byte, so that a pipe cannot split it.
+	progressMarker = "\x1e"
 )
 
 // input is everything that determines a run. Each field has a flag.
@@ -131,16 +131,16 @@ func runProcess(in input) (res result) {
 	}
 	defer os.RemoveAll(dir)
 
-	// Virtual time stops if a run deadlocks or spins, so no check inside the bubble can fail. The limit is
-	// for each round, because some seeds need minutes of CPU time in all. On a busy machine, a limit for
-	// the whole seed would fail those while they make progress.
+	// Virtual time stops if a run deadlocks or spins, so no check inside the bubble can fail. The limit starts
+	// again at each progressMarker. One stalled rollout with TLS can need minutes of CPU time, so on a busy
+	// machine a limit for the whole seed, or for a round, would fail a run whose virtual time advances.
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	hang := time.AfterFunc(*roundTimeout, cancel)
+	hang := time.AfterFunc(*hangTimeout, cancel)
 	defer hang.Stop()
-	longestRun := time.Duration(1+len(p.rounds)) * *roundTimeout // the bootstrap precedes the rounds
+	longestRun := time.Duration(1+len(p.rounds)) * *hangTimeout // the bootstrap precedes the rounds
 	args := append(in.flags(), "-test.run=^TestSimulation$", fmt.Sprint("-log=", *logBytes))
-	args = append(args, fmt.Sprint("-test.timeout=", 2*longestRun)) // in case this process is killed
+	args = append(args, fmt.Sprint("-test.timeout=", 2*longestRun)) // in case it sleeps forever, or this process is killed
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints all stacks
 	cmd.WaitDelay = 10 * time.Second
@@ -154,7 +154,7 @@ func runProcess(in input) (res result) {
 	} else {
 		cmd.Env = append(cmd.Env, childVariable+"="+dir)
 	}
-	output := &childOutput{onRound: func() { hang.Reset(*roundTimeout) }}
+	output := &childOutput{onProgress: func() { hang.Reset(*hangTimeout) }}
 	cmd.Stdout = output
 	cmd.Stderr = output
 	runErr := cmd.Run()
@@ -170,7 +170,7 @@ func runProcess(in input) (res result) {
 	switch {
 	case runErr == nil && err == nil:
 	case ctx.Err() != nil:
-		res.failure = fmt.Sprintf("test timed out after %v of real time in one round", *roundTimeout)
+		res.failure = fmt.Sprintf("test timed out after %v of real time without progress", *hangTimeout)
 	case describeFailure(res.output) != "":
 		res.failure = describeFailure(res.output)
 	default:
@@ -179,16 +179,16 @@ func runProcess(in input) (res result) {
 	return res
 }
 
-// childOutput collects what a child prints, and calls onRound in place of storing a roundMarker.
+// childOutput collects what a child prints, and calls onProgress in place of storing a progressMarker.
 type childOutput struct {
-	text    strings.Builder
-	onRound func()
+	text       strings.Builder
+	onProgress func()
 }
 
 func (o *childOutput) Write(data []byte) (int, error) {
-	text := strings.ReplaceAll(string(data), roundMarker, "")
+	text := strings.ReplaceAll(string(data), progressMarker, "")
 	if len(text) < len(data) {
-		o.onRound()
+		o.onProgress()
 	}
 	o.text.WriteString(text)
 	return len(data), nil

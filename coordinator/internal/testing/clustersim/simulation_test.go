@@ -32,12 +32,12 @@ var (
 	runs      = flag.Int("runs", 1, "run each seed this many times; an exact replay must give one hash")
 	shrink    = flag.Bool("shrink", false, "after a failure, find the faults that it needs")
 
-	schedule     = flag.Uint64("schedule", 0, "selects another order of goroutines for the same faults")
-	onlyFaults   = flag.String("fault", "", "use only these of faultKinds and deploymentFaults, separated by commas, with hyphens for spaces; growth and data loss remain")
-	omitFaults   = flag.String("without", "", "omit the faults with these numbers, as in 1-5,7")
-	allowed      = flag.String("allow", "", "do not avoid these histories, separated by commas; see avoidedHistories")
-	logBytes     = flag.Uint("log", 16<<10, "how many bytes of the logs a failure prints")
-	roundTimeout = flag.Duration("hang", 5*time.Minute, "the real time after which one round of a seed counts as deadlocked or spinning")
+	schedule    = flag.Uint64("schedule", 0, "selects another order of goroutines for the same faults")
+	onlyFaults  = flag.String("fault", "", "use only these of faultKinds and deploymentFaults, separated by commas, with hyphens for spaces; growth and data loss remain")
+	omitFaults  = flag.String("without", "", "omit the faults with these numbers, as in 1-5,7")
+	allowed     = flag.String("allow", "", "do not avoid these histories, separated by commas; see avoidedHistories")
+	logBytes    = flag.Uint("log", 16<<10, "how many bytes of the logs a failure prints")
+	hangTimeout = flag.Duration("hang", 5*time.Minute, "the real time without progress after which a seed counts as deadlocked or spinning")
 )
 
 func TestMain(m *testing.M) {
@@ -117,7 +117,7 @@ func TestFaultsFor(t *testing.T) {
 // inputFromFlags checks the flags, and returns the input of the first seed.
 func inputFromFlags(t *testing.T) input {
 	require.Empty(t, flag.Args(), "unexpected arguments; select a seed with -seed")
-	require.True(t, *seedCount > 0 && *processes > 0 && *runs > 0 && *roundTimeout > 0, "-seeds, -processes, -runs and -hang must be positive")
+	require.True(t, *seedCount > 0 && *processes > 0 && *runs > 0 && *hangTimeout > 0, "-seeds, -processes, -runs and -hang must be positive")
 	require.True(t, exact || !*shrink && *schedule == 0, "-shrink and -schedule need an exact replay: use %s", replayCommand)
 	omitted, err := parseRanges(*omitFaults)
 	require.NoError(t, err, "-without")
