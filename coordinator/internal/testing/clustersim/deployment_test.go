@@ -177,7 +177,6 @@ func (r *run) healDNS() {
 
 // sleep is like time.Sleep, but runs the orchestrator meanwhile.
 func (r *run) sleep(d time.Duration) {
-	fmt.Print(progressMarker)
 	end := time.Now().Add(d)
 	for r.orchestrate() && time.Now().Before(end) {
 		time.Sleep(min(time.Until(end), r.ElectionTimeout/orchestrationsPerElection))

@@ -26,8 +26,15 @@ const (
 	// childVariable is set in the environment of a child, to the directory that it may use.
 	childVariable = "PALISADE_SIMULATION_DIR"
 	resultFile    = "result.json"
-	// progressMarker is what a child prints at each call of run.sleep. It is one byte, so that a pipe cannot split it.
-	progressMarker = "\x1e"
+
+	// A child prints progressMarker after each progressInterval of virtual time. It is one byte, so that a pipe
+	// cannot split it.
+	progressMarker   = "\x1e"
+	progressInterval = time.Minute
+	// maxProgressTime is the virtual time after which a child prints no more markers. Long seeds take 40 minutes.
+	maxProgressTime = time.Hour
+	// childTimeout is the real time after which a child stops itself, in case its parent was killed.
+	childTimeout = time.Hour
 )
 
 // input is everything that determines a run. Each field has a flag.
@@ -117,10 +124,6 @@ func (res result) failureKind() string {
 
 // runProcess runs a child and waits for its result.
 func runProcess(in input) (res result) {
-	p, err := newPlan(in)
-	if err != nil {
-		return result{failure: err.Error()}
-	}
 	binary, err := os.Executable()
 	if err != nil {
 		return result{failure: err.Error()}
@@ -138,9 +141,8 @@ func runProcess(in input) (res result) {
 	defer cancel()
 	hang := time.AfterFunc(*hangTimeout, cancel)
 	defer hang.Stop()
-	longestRun := time.Duration(1+len(p.rounds)) * *hangTimeout // the bootstrap precedes the rounds
 	args := append(in.flags(), "-test.run=^TestSimulation$", fmt.Sprint("-log=", *logBytes))
-	args = append(args, fmt.Sprint("-test.timeout=", 2*longestRun)) // in case it sleeps forever, or this process is killed
+	args = append(args, fmt.Sprint("-test.timeout=", childTimeout))
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints all stacks
 	cmd.WaitDelay = 10 * time.Second
@@ -177,6 +179,21 @@ func runProcess(in input) (res result) {
 		res.failure = errors.Join(runErr, err).Error()
 	}
 	return res
+}
+
+// printProgress tells the parent that virtual time advances, until ctx is done. It runs in the bubble.
+//
+// If a check waits for something that never happens, heartbeats still advance the time. The markers
+// therefore end at maxProgressTime, and the parent then treats the run like one whose time has stopped.
+func printProgress(ctx context.Context) {
+	for range maxProgressTime / progressInterval {
+		select {
+		case <-time.After(progressInterval):
+			fmt.Print(progressMarker)
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 // childOutput collects what a child prints, and calls onProgress in place of storing a progressMarker.
