@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -122,15 +123,48 @@ func TestEnsureRemaining_LossIsNotUnavailable(t *testing.T) {
 	})
 }
 
-func TestEnsureRemaining_EarlierLossIsNoCancellation(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
-		lease := mustAcquire(t, c, key1)
-		b.setFault(1, dropProposal)
-		<-lease.Context().Done()
-		err := lease.EnsureRemaining(lease.Context(), time.Second)
-		require.ErrorIs(t, err, ErrLeaseLost)
-		require.NotErrorIs(t, err, context.Canceled)
-	})
+// pausingContext pauses its caller in one call of Err, until the context is done.
+type pausingContext struct {
+	context.Context
+	callsUntilPause atomic.Int64
+}
+
+func (c *pausingContext) Err() error {
+	if c.callsUntilPause.Add(-1) == 0 {
+		<-c.Done()
+	}
+	return c.Context.Err()
+}
+
+func TestLease_LossIsNoCancellation(t *testing.T) {
+	ensureRemaining := func(ctx context.Context, lease *Lease) error {
+		return lease.EnsureRemaining(ctx, DefaultTTL/2)
+	}
+	detach := func(ctx context.Context, lease *Lease) error {
+		_, err := lease.Detach(ctx, time.Minute)
+		return err
+	}
+	for name, tt := range map[string]struct {
+		call       func(context.Context, *Lease) error
+		pausedRead int64 // the lease is lost just before this read of the context
+	}{
+		"EnsureRemaining begins": {ensureRemaining, 1},
+		"EnsureRemaining renews": {ensureRemaining, 2},
+		"Detach begins":          {detach, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+				lease := mustAcquire(t, c, key1)
+				b.setFault(1, dropProposal)
+				time.Sleep(DefaultTTL / 2)
+				ctx := &pausingContext{Context: lease.Context()}
+				ctx.callsUntilPause.Store(tt.pausedRead)
+				err := tt.call(ctx, lease)
+				require.ErrorIs(t, err, ErrLeaseLost)
+				require.NotErrorIs(t, err, context.Canceled)
+			})
+		})
+	}
 }
 
 func TestLookupRequest_TracksRequest(t *testing.T) {

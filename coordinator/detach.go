@@ -112,10 +112,7 @@ func (l *Lease) Detach(ctx context.Context, d time.Duration, opts ...DetachOptio
 	// Queue PrepareDetach before checking the lease. Otherwise another goroutine could release the lease
 	// between the two, and the session could hand off the key while this call has the group mark the lease.
 	part.group.inputs.Put(func(sess *session.Session, _ clock.Instant) { sess.PrepareDetach(part.ref) })
-	if err := s.err(); err != nil {
-		return "", s.error(op, OutcomeNotApplied, err)
-	}
-	if err := checkContext(ctx, op, l.Key()); err != nil {
+	if err := s.checkCall(ctx, op); err != nil {
 		return "", err
 	}
 

@@ -389,15 +389,23 @@ func (s *leaseState) remainingLocked(now clock.Instant) time.Duration {
 	return max(0, remaining)
 }
 
-// ensureRemaining implements Lease.EnsureRemaining.
-func (s *leaseState) ensureRemaining(ctx context.Context, d time.Duration) error {
-	const op = "EnsureRemaining"
-	// The end of a lease cancels the contexts that derive from it. A caller that got context.Canceled
-	// would take the loss for its own cancellation, so the lease is checked before ctx.
+// checkCall returns the error for a call that begins after the lease has ended or ctx is done.
+//
+// The end of a lease cancels the contexts that derive from it. A caller that got context.Canceled would
+// take the loss for its own cancellation, so the lease's error has priority. It is read last, because
+// the lease may end between the two reads.
+func (s *leaseState) checkCall(ctx context.Context, op string) error {
+	ctxErr := checkContext(ctx, op, s.keys...)
 	if err := s.err(); err != nil {
 		return s.error(op, OutcomeNotApplied, err)
 	}
-	if err := checkContext(ctx, op, s.keys...); err != nil {
+	return ctxErr
+}
+
+// ensureRemaining implements Lease.EnsureRemaining.
+func (s *leaseState) ensureRemaining(ctx context.Context, d time.Duration) error {
+	const op = "EnsureRemaining"
+	if err := s.checkCall(ctx, op); err != nil {
 		return err
 	}
 	if limit := keepalive.Validity(s.ttl); d >= limit {
@@ -406,6 +414,7 @@ func (s *leaseState) ensureRemaining(ctx context.Context, d time.Duration) error
 	began := time.Now()
 	renewed := false
 	for {
+		ctxDone := ctx.Err() != nil // read before the lease; see checkCall
 		s.mu.Lock()
 		now := s.c.now()
 		err := s.errLocked(now)
@@ -413,11 +422,11 @@ func (s *leaseState) ensureRemaining(ctx context.Context, d time.Duration) error
 		parts := s.parts
 		s.mu.Unlock()
 		switch {
-		case err != nil: // before ctx.Err, because ctx may derive from the lease
+		case err != nil:
 			return s.error(op, OutcomeNotApplied, err)
 		case remaining >= d:
 			return nil
-		case ctx.Err() != nil:
+		case ctxDone:
 			return s.error(op, OutcomeUnknown, s.view.interrupted(contextError(ctx), time.Since(began)))
 		}
 		var groups []*group
