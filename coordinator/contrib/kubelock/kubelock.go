@@ -120,7 +120,8 @@ func (l *Lock) acquire(ctx context.Context, leaseDuration time.Duration) (*coord
 
 // Run is like [leaderelection.RunOrDie], but frees the key as soon as the work has stopped. It sets config.Lock,
 // and config.LeaseDuration if that is zero. The context of OnStartedLeading is also canceled if the lease is lost.
-// OnStartedLeading must block until its work has stopped: when it returns, the leadership ends.
+// OnStartedLeading must block until its work has stopped: when it returns, the leadership ends. Until then
+// Run keeps the key, however long that takes.
 //
 // Run returns nil after ctx is done, or OnStartedLeading has returned by itself. It returns
 // [coordinator.ErrLeaseLost] if the leadership was lost, and fails like [New] if config is invalid or no
@@ -129,8 +130,10 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 	config.Lock = l
 	config.LeaseDuration = cmp.Or(config.LeaseDuration, l.leaseDuration)
 	work := config.Callbacks.OnStartedLeading
-	if work == nil || config.LeaseDuration != l.leaseDuration {
-		return fmt.Errorf("kubelock: %w: OnStartedLeading is required, and LeaseDuration must be %v, as for New", coordinator.ErrInvalid, l.leaseDuration)
+	onStopped := config.Callbacks.OnStoppedLeading
+	if work == nil || onStopped == nil || config.LeaseDuration != l.leaseDuration {
+		return fmt.Errorf("kubelock: %w: OnStartedLeading and OnStoppedLeading are required, and LeaseDuration must be %v, as for New",
+			coordinator.ErrInvalid, l.leaseDuration)
 	}
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
@@ -154,6 +157,14 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 			stop(errWorkDone)
 		}
 	}
+	config.Callbacks.OnStoppedLeading = func() {
+		// The elector makes no more updates. If the work outlasted the last reservation, the timer would
+		// release the key, and a second leader would start beside it. onStopped may wait for that work.
+		if t := l.term.Load(); t != nil {
+			t.expiry.Stop()
+		}
+		onStopped()
+	}
 	elector, err := leaderelection.NewLeaderElector(config)
 	if err != nil {
 		return fmt.Errorf("kubelock: %w: %w", coordinator.ErrInvalid, err)
@@ -163,11 +174,6 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 	}
 	elector.Run(running)
 	stop(errLeadershipLost) // unless there is an earlier cause
-	// The elector makes no more updates. If the work outlasted the last reservation, the timer would
-	// release the key, and a second leader would start beside it.
-	if t := l.term.Load(); t != nil {
-		t.expiry.Stop()
-	}
 	working <- struct{}{}
 
 	releasing, cancel := context.WithTimeout(context.WithoutCancel(ctx), config.RetryPeriod)
@@ -176,6 +182,9 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 	cause := context.Cause(running)
 	if ctx.Err() != nil || errors.Is(cause, errWorkDone) {
 		return nil
+	}
+	if lease := l.Lease(); lease != nil && cause == errLeadershipLost && errors.Is(lease.Err(), coordinator.ErrLeaseLost) {
+		return fmt.Errorf("kubelock: %w", lease.Err()) // which names the reason, such as a revocation
 	}
 	return cause
 }

@@ -177,7 +177,7 @@ func TestNew_RejectsLeaseDurationBeyondMaxTTL(t *testing.T) {
 }
 
 func TestRun_FreesKeyWhenWorkHasStopped(t *testing.T) {
-	const windDown = time.Minute // longer than the reservation and the TTL
+	const windDown = 2 * time.Minute // even half of it is longer than the reservation and the TTL
 	synctest.Test(t, func(t *testing.T) {
 		c := locktest.New(t, 3)
 		elected := make(chan context.CancelFunc)
@@ -185,12 +185,13 @@ func TestRun_FreesKeyWhenWorkHasStopped(t *testing.T) {
 		for _, n := range c.Nodes()[:2] {
 			lock := newLock(t, n, 15*time.Second)
 			ctx, stop := context.WithCancel(t.Context())
-			work := func(ctx context.Context) {
+			config := runConfig(func(ctx context.Context) {
 				elected <- stop
 				<-ctx.Done()
 				time.Sleep(windDown)
-			}
-			running.Go(func() { assert.NoError(t, lock.Run(ctx, runConfig(work))) })
+			})
+			config.Callbacks.OnStoppedLeading = func() { time.Sleep(windDown / 2) }
+			running.Go(func() { assert.NoError(t, lock.Run(ctx, config)) })
 		}
 		stopFirst := <-elected
 		stopFirst()
@@ -226,6 +227,7 @@ func TestRun_EndsWithWork(t *testing.T) {
 			<-leading.Done()
 		}))
 		require.ErrorIs(t, err, coordinator.ErrLeaseLost)
+		require.ErrorContains(t, err, "revoked")
 	})
 }
 
