@@ -219,9 +219,9 @@ func (g *Guard) wrap(next http.Handler, check fenceCheck) http.Handler {
 // calls it before reading. It blocks until the resource is free or ctx is done.
 //
 // It returns a [*token.StaleError] for a stale token, and [token.ErrInvalid] if w
-// is invalid, has an idempotency key or is rejected by [Config.Verify]. Other errors
-// wrap [ErrUnavailable] and their cause. After a store error, the fence may have
-// been raised.
+// is invalid, has an idempotency key or is rejected by [Config.Verify]. If ctx is
+// canceled, it returns [context.Canceled]. Other errors wrap [ErrUnavailable] and their
+// cause. After a cancellation or a store error, the fence may have been raised.
 func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	if err := w.Validate(); err != nil {
 		return err
@@ -264,9 +264,22 @@ func unavailable(ctx context.Context, err error) error {
 	canceled := errors.Is(ctx.Err(), context.Canceled)
 	reportsContext := errors.Is(err, context.Canceled) || errors.Is(err, context.Cause(ctx)) // an http.Client returns the cause
 	if canceled && reportsContext {
-		return ctx.Err()
+		return cancellation(ctx)
 	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, err)
+}
+
+// cancellation returns the error of a canceled context with its cause, such as the loss of a lease.
+func cancellation(ctx context.Context) error {
+	// An errgroup cancels its context with the first error. If that is a stale token for resource a, the
+	// canceled call for resource b must not match it.
+	cause := context.Cause(ctx)
+	for _, result := range []error{ErrUnavailable, token.ErrStale, token.ErrInvalid, token.ErrFenceChanged} {
+		if errors.Is(cause, result) {
+			return fmt.Errorf("%w: %v", ctx.Err(), cause)
+		}
+	}
+	return withCause(ctx, ctx.Err())
 }
 
 // rejectedTokenError is an error with which Config.Verify has rejected a token.
@@ -292,7 +305,7 @@ func (g *Guard) verify(ctx context.Context, w token.Write) error {
 // how to do that safely. It blocks until the resource is free or ctx is done.
 //
 // It returns [token.ErrFenceChanged] if the fence is another one, and [token.ErrInvalid] if r
-// is invalid. Other errors wrap [ErrUnavailable], and the call can then be retried.
+// is invalid. Other errors wrap [context.Canceled] or [ErrUnavailable], and the call can then be retried.
 func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
 	if err := r.Validate(); err != nil {
 		return err

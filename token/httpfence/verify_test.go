@@ -63,8 +63,9 @@ func TestConfig_Verify(t *testing.T) {
 func TestGuard_CancellationIsNoFailure(t *testing.T) {
 	var log bytes.Buffer
 	ctx, cancel := context.WithCancelCause(t.Context())
+	cause := errors.New("lease lost")
 	verify := func(ctx context.Context, _ token.Write) error {
-		cancel(errors.New("another task has failed"))
+		cancel(cause)
 		return context.Cause(ctx) // as an http.Client does
 	}
 	s := newService(t, httpfence.Config{Verify: verify, Logger: slog.New(slog.NewTextHandler(&log, nil))})
@@ -76,7 +77,17 @@ func TestGuard_CancellationIsNoFailure(t *testing.T) {
 
 	err := s.guard.Accept(ctx, token.Write{Resource: "/documents/7", Token: 5})
 	require.ErrorIs(t, err, context.Canceled)
+	require.ErrorIs(t, err, cause)
 	require.NotErrorIs(t, err, httpfence.ErrUnavailable)
+
+	// An errgroup cancels its context with the error of a call for another resource.
+	for _, cause := range []error{httpfence.ErrUnavailable, token.ErrInvalid, &token.StaleError{Resource: "other"}} {
+		ctx, cancel := context.WithCancelCause(t.Context())
+		cancel(cause)
+		err := s.guard.Accept(ctx, token.Write{Resource: "/documents/7", Token: 5})
+		require.ErrorIs(t, err, context.Canceled)
+		require.NotErrorIs(t, err, cause)
+	}
 }
 
 func TestGuard_ResetFence(t *testing.T) {
