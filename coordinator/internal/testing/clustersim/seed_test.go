@@ -33,7 +33,8 @@ const (
 	progressInterval = time.Minute
 	// maxProgressTime is the virtual time after which a child prints no more markers. Long seeds take 40 minutes.
 	maxProgressTime = time.Hour
-	// childTimeout is the real time after which a child stops itself, in case its parent was killed.
+	// childTimeout plus -hang is the real time after which a child fails even if it makes progress. It ends a child
+	// whose parent was killed.
 	childTimeout = time.Hour
 )
 
@@ -142,7 +143,7 @@ func runProcess(in input) (res result) {
 	hang := time.AfterFunc(*hangTimeout, cancel)
 	defer hang.Stop()
 	args := append(in.flags(), "-test.run=^TestSimulation$", fmt.Sprint("-log=", *logBytes))
-	args = append(args, fmt.Sprint("-test.timeout=", childTimeout))
+	args = append(args, fmt.Sprint("-test.timeout=", childTimeout+*hangTimeout))
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints all stacks
 	cmd.WaitDelay = 10 * time.Second
