@@ -260,11 +260,12 @@ func TestOpen_AfterMoveThatFollowsLinks(t *testing.T) {
 	original := t.TempDir()
 	moved := filepath.Join(t.TempDir(), "moved")
 	require.True(t, runJob(original))
+	require.False(t, runJob(original)) // the restart writes a table, so the log is not empty without its write-ahead logs
 	require.NoError(t, exec.Command("cp", "-RL", original, moved).Run())
 	require.False(t, runJob(moved), "the minimum hold was lost")
 
 	// If the replicas were not copied in full, the directory that the link has become must not be deleted.
-	const logFiles = "replicas/*/raftlog/[0-9S]*" // the write-ahead logs, and the record of their lengths
+	const logFiles = "replicas/*/raftlog/[0-9S]*[gD]" // the write-ahead logs, and SYNCED with their lengths
 	truncate := func(path string) error { return os.Truncate(path, 0) }
 	for _, tc := range []struct {
 		pattern string
@@ -284,13 +285,18 @@ func TestOpen_AfterMoveThatFollowsLinks(t *testing.T) {
 		}
 		_, err = member.Open(t.Context(), member.Config{Dir: interrupted, Size: 1})
 		require.ErrorIs(t, err, member.ErrDirectoryCorrupt)
-		require.ErrorContains(t, err, "only copy")
 
+		// On another host, that directory does not have the name of the link.
 		host, err := os.Hostname()
 		require.NoError(t, err)
+		fullCopy := filepath.Join(raftDir, "former-host")
+		require.NoError(t, os.Rename(filepath.Join(raftDir, host), fullCopy))
+		_, err = member.Open(t.Context(), member.Config{Dir: interrupted, Size: 1})
+		require.ErrorIs(t, err, member.ErrDirectoryCorrupt)
+
 		replicas := filepath.Join(raftDir, "replicas")
 		require.NoError(t, os.RemoveAll(replicas))
-		require.NoError(t, os.Rename(filepath.Join(raftDir, host), replicas))
+		require.NoError(t, os.Rename(fullCopy, replicas))
 		require.False(t, runJob(interrupted), "the minimum hold was lost")
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// A store ignores a SyncedFile that it cannot find or decode. So an old data directory would still
+// A store ignores a SyncedFile that it cannot decode. So an old data directory would still
 // open after a change of this format, but a loss of synced data in it would go unnoticed.
 func TestGolden_SyncedFile(t *testing.T) {
 	fsys := RecordSyncs(vfs.NewMem())

@@ -112,11 +112,16 @@ func makeDir(dir string, fsys vfs.FS) error {
 	if err := fsys.MkdirAll(dir, osutil.PrivateDirMode); err != nil {
 		return err
 	}
-	parentDir, err := fsys.OpenDir(parent)
+	return syncDir(fsys, parent)
+}
+
+// syncDir makes the entries of a directory durable.
+func syncDir(fsys vfs.FS, path string) error {
+	dir, err := fsys.OpenDir(path)
 	if err != nil {
 		return err
 	}
-	return errors.Join(parentDir.Sync(), parentDir.Close())
+	return errors.Join(dir.Sync(), dir.Close())
 }
 
 // lockedInProcess identifies an error for which Pebble exports no sentinel.

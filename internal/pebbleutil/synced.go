@@ -65,7 +65,8 @@ type syncRecorder struct {
 
 func (r *syncRecorder) Unwrap() vfs.FS { return r.FS }
 
-// Lock locks the database's directory, and keeps SyncedFile open until it is unlocked.
+// Lock locks the database's directory, and keeps SyncedFile open until it is unlocked. That file is
+// durable before Pebble creates a database; see checkSyncedFileExists.
 func (r *syncRecorder) Lock(name string) (io.Closer, error) {
 	lock, err := r.FS.Lock(name)
 	if err != nil {
@@ -81,10 +82,21 @@ func (r *syncRecorder) Lock(name string) (io.Closer, error) {
 		return nil, errors.Join(err, lock.Close())
 	}
 	r.mu.Lock()
-	defer r.mu.Unlock()
 	r.file = file
 	r.synced = synced
-	return recorderLock{lock, r}, nil
+	err = r.writeLocked()
+	r.mu.Unlock()
+	if err == nil {
+		err = file.Sync()
+	}
+	if err == nil {
+		err = syncDir(r.FS, dir)
+	}
+	unlock := recorderLock{lock, r}
+	if err != nil {
+		return nil, errors.Join(err, unlock.Close())
+	}
+	return unlock, nil
 }
 
 type recorderLock struct {
@@ -209,7 +221,7 @@ func (r *syncRecorder) writeLocked() error {
 const prefixBytes = 8 + 4
 
 // readSynced returns the records in the SyncedFile of dir. There are none if that file is missing
-// or damaged, which does not affect the database.
+// or damaged.
 func readSynced(fsys vfs.FS, dir string) (map[string]prefix, error) {
 	synced := map[string]prefix{}
 	file, err := fsys.Open(fsys.PathJoin(dir, SyncedFile))
@@ -236,6 +248,20 @@ func readSynced(fsys vfs.FS, dir string) (map[string]prefix, error) {
 		data = data[nameEnd+prefixBytes:]
 	}
 	return synced, nil
+}
+
+// checkSyncedFileExists returns an error if the SyncedFile of the database in dir is missing or truncated,
+// which no crash can cause. Without this check:
+//
+//  1. An operator moves a data directory. The tool is interrupted after the tables and the manifest.
+//  2. The WALs are missing, and so is their record. The rest is a valid database with an earlier state.
+//  3. The node has forgotten a lock, and grants its key again.
+func checkSyncedFileExists(fsys vfs.FS, dir string) error {
+	found, err := readPrefix(fsys, fsys.PathJoin(dir, SyncedFile), syncedFileBytes)
+	if err == nil && found.Length < syncedFileBytes {
+		return fmt.Errorf("%s has %d bytes, want %d", SyncedFile, found.Length, syncedFileBytes)
+	}
+	return err
 }
 
 // verifySynced checks that the files in dir still begin with the bytes that were synced.

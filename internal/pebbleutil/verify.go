@@ -20,7 +20,7 @@ import (
 //
 // If the file system returns an error, so does Verify; see also [IsLocked]. If the file system
 // works but a file is missing or damaged, the error wraps corrupt. The caller must have checked
-// the format version. Nothing is left running.
+// the format version, and have written the database through [RecordSyncs]. Nothing is left running.
 func Verify(fsys vfs.FS, dir string, corrupt error, read func(*pebble.DB) error) (exists bool, err error) {
 	// Pebble reports many kinds of damage with plain errors, and flattens some I/O errors to text.
 	// So only a failure of the file system distinguishes the two.
@@ -73,6 +73,9 @@ func verify(fsys vfs.FS, dir string, read func(*pebble.DB) error) (exists bool, 
 		return false, err
 	}
 	defer db.Close()
+	if err := checkSyncedFileExists(fsys, dir); err != nil {
+		return false, err
+	}
 	levels, err := db.SSTables()
 	if err != nil {
 		return false, err

@@ -105,7 +105,7 @@ func checkHostName(host string) error {
 //
 // A tool that follows links, such as scp, turns the symlink into a second copy of the replicas when it moves the
 // directory. Dragonboat would use that copy, which Verify has not read, so linkHost removes it too. Verify
-// has checked that this loses no data; see checkCopiedLink.
+// has checked that replicasDir is complete.
 func linkHost(dir, host string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {

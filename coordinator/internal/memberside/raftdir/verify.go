@@ -29,12 +29,14 @@ func (d Dir) Verify(logFS vfs.FS) error {
 		return err
 	}
 	link := filepath.Join(d.Path, host)
-	if err := d.checkCopiedLink(link); err != nil {
-		return err
+	logDirs := []string{dir}
+	// A copy in place of the symlink does not count, because linkHost deletes it.
+	if info, err := os.Lstat(link); err != nil || !info.IsDir() {
+		logDirs = append(logDirs, filepath.Join(link, filepath.Base(dir)))
 	}
 	exists := false
 	var snapshots []raftpb.Snapshot
-	for _, dir := range []string{dir, filepath.Join(link, filepath.Base(dir))} {
+	for _, dir := range logDirs {
 		exists, snapshots, err = raftlog.Verify(dir, raftlog.Options{FS: logFS})
 		if err != nil {
 			return cmp.Or(Classify(d.Path, err), err)
@@ -52,37 +54,6 @@ func (d Dir) Verify(logFS vfs.FS) error {
 		}
 	}
 	return filepath.WalkDir(dir, verifySnapshotFlag)
-}
-
-// checkCopiedLink returns an error if link is a directory with data that replicasDir lacks. Otherwise:
-//
-//  1. A tool that follows links moves the data directory. It turns the symlink into a full copy of the replicas.
-//  2. It is interrupted in replicasDir itself. What it has written there can look like a valid, shorter log.
-//  3. linkHost deletes the full copy, and the node grants a key that is still held.
-func (d Dir) checkCopiedLink(link string) error {
-	info, err := os.Lstat(link)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil || !info.IsDir() {
-		return err
-	}
-	return fs.WalkDir(os.DirFS(link), ".", func(name string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() {
-			return err
-		}
-		copied, err := entry.Info()
-		if err != nil {
-			return err
-		}
-		kept, err := os.Stat(filepath.Join(d.Path, replicasDir, name))
-		truncated := err == nil && kept.Size() < copied.Size()
-		if truncated || errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("%w: %s is not a symlink, and has the only copy of %s: "+
-				"repeat the move of the data directory, or delete %[2]s if the move was complete", ErrCorrupt, link, name)
-		}
-		return err
-	})
 }
 
 // snapshotFlagFile marks the directory of a snapshot that may not be in the log store yet. It has

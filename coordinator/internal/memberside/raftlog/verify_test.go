@@ -10,6 +10,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
 func TestVerify_DetectsDamage(t *testing.T) {
@@ -37,6 +39,8 @@ func TestVerify_DetectsDamage(t *testing.T) {
 		"missing WAL":        {".log", nil},
 		"truncated manifest": {"MANIFEST-", dropEnd},
 		"missing marker":     {"marker.manifest", nil},
+		"missing records":    {pebbleutil.SyncedFile, nil},
+		"truncated records":  {pebbleutil.SyncedFile, dropEnd},
 	} {
 		t.Run(name, func(t *testing.T) {
 			fsys := disk.CrashClone(vfs.CrashCloneCfg{})
@@ -76,6 +80,14 @@ func TestOpen_MissingFormatRecordIsCorruption(t *testing.T) {
 	_, err := open(testDir, Options{FS: disk}, smallMemTable)
 	require.ErrorIs(t, err, ErrCorrupt)
 	require.ErrorContains(t, err, "no format record")
+}
+
+func TestVerify_AcceptsPowerLossAfterCreation(t *testing.T) {
+	disk := vfs.NewCrashableMem()
+	openStore(t, disk)
+	exists, _, err := Verify(testDir, Options{FS: disk.CrashClone(vfs.CrashCloneCfg{})})
+	require.NoError(t, err)
+	require.True(t, exists)
 }
 
 // Close makes the record of the WAL durable, and the next start deletes that WAL.
