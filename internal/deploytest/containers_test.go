@@ -39,11 +39,16 @@ const (
 	// maxHealSeconds is the longest time without a grant while the listed pods run.
 	maxHealSeconds = 150.0
 
+	// smallResources replaces the requests of a container. With no request at all, its pod would be in the class
+	// BestEffort, whose pods together get less CPU time on a busy node than one load program. Members would then
+	// stall for seconds, and miss elections and handovers.
+	smallResources = `{"requests": {"cpu": "30m"}}`
+
 	// testPatches lets all pods fit on a small node, and runs the script of namespace.crash.
 	testPatches = `patches:
   - target: {name: ledger, kind: Deployment|StatefulSet}
     patch: |
-      - {op: remove, path: /spec/template/spec/containers/0/resources}
+      - {op: replace, path: /spec/template/spec/containers/0/resources, value: ` + smallResources + `}
       - {op: add, path: /spec/template/spec/containers/0/command, value: [sh, -c, "[ -e /data/script ] && . /data/script; exec service"]}
 `
 	// withEndlessJob continues testPatches.
@@ -244,7 +249,8 @@ func newNamespace(t *testing.T, image string) *namespace {
 
 	password := rand.Text()
 	n.kubectl("wait", "--for=create", "serviceaccount/default")
-	n.kubectl("run", "postgres", "--image=postgres:17-alpine", "--env=POSTGRES_USER=ledger", "--env=POSTGRES_DB=ledger", "--env=POSTGRES_PASSWORD="+password)
+	n.kubectl("run", "postgres", "--image=postgres:17-alpine", "--env=POSTGRES_USER=ledger", "--env=POSTGRES_DB=ledger", "--env=POSTGRES_PASSWORD="+password,
+		"--override-type=strategic", `--overrides={"spec": {"containers": [{"name": "postgres", "resources": `+smallResources+`}]}}`)
 	n.kubectl("wait", "--for=condition=Ready", "pod/postgres", rolloutTimeout)
 	n.databaseURL = "user=ledger password=" + password + " host=" + n.kubectl("get", "pod/postgres", "-o", "jsonpath={.status.podIP}")
 	writeFile(t, n.dir+"/secrets/database-url", n.databaseURL)
