@@ -156,13 +156,17 @@ func testSlowJob(n *namespace) {
 	n.kubectl("rollout", "status", "deployment/palisadectl", rolloutTimeout)
 	start(n.t, n.command("exec", "deployment/palisadectl", "--", "env", "DATABASE_URL="+n.databaseURL, "service"))
 	n.underLoad("jobs outlast the grace period", func() {
-		old := n.command("logs", selectService, "--follow", "--prefix")
+		// kubectl may list the pods only after the restart has begun. It must not find a new one, because it
+		// fails for a container that has not started, and never ends for one that keeps running.
+		pods := n.pods()
+		n.kubectl("label", "pods", selectService, "release=old")
+		old := n.command("logs", "--selector=release=old", "--follow", "--prefix")
 		var logs testutil.Buffer
 		old.Stdout = &logs
-		pods := n.pods()
+		old.Stderr = &logs
 		require.NoError(n.t, old.Start())
 		n.restart()
-		require.NoError(n.t, old.Wait())
+		require.NoError(n.t, old.Wait(), "%s", &logs)
 		for _, pod := range pods {
 			require.Regexp(n.t, pod+`\S+ locked 8\d s after the signal`, logs.String()) // of 90 s
 		}
