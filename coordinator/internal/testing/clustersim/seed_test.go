@@ -31,8 +31,8 @@ const (
 	// cannot split it.
 	progressMarker   = "\x1e"
 	progressInterval = time.Minute
-	// maxProgressTime is the virtual time after which a child prints no more markers. Long seeds take 40 minutes.
-	maxProgressTime = time.Hour
+	// maxProgressTime is the virtual time after which a child prints no more markers. Long seeds take one hour.
+	maxProgressTime = 2 * time.Hour
 	// childTimeout plus -hang is the real time after which a child fails even if it makes progress. It ends a child
 	// whose parent was killed.
 	childTimeout = time.Hour
