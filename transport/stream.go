@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -58,8 +57,10 @@ type Stream struct {
 	ctx    context.Context // ends when the stream does, and says why
 	cancel context.CancelCauseFunc
 
-	frames  frameReader
-	reading progress
+	frames   frameReader
+	reading  progress
+	opened   time.Time
+	lastRead atomic.Int64 // a time.Duration since opened
 
 	sending chan struct{} // a lock; waiting for a mutex would stop a synctest clock
 	sendErr error         // guarded by sending
@@ -84,11 +85,12 @@ func newStream(h *handshake) *Stream {
 		peer:      h.peer,
 		version:   h.version,
 		roundTrip: h.roundTrip,
+		opened:    time.Now(),
 		expiring:  make(chan struct{}, 1),
 		sending:   make(chan struct{}, 1),
 	}
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
-	s.frames.in = bufio.NewReaderSize(progressReader{s.conn, &s.reading}, readBufferBytes)
+	s.frames.in = bufio.NewReaderSize(progressReader{s}, readBufferBytes)
 	if h.certificate != nil {
 		s.trust = newStreamTrust(s, h.certificate)
 	}
@@ -116,6 +118,10 @@ func (s *Stream) RoundTrip() time.Duration { return s.roundTrip }
 // Reads returns the number of reads from the connection that have ended. It rises while a large
 // frame arrives, and thus shows that the peer is sending before Receive returns.
 func (s *Stream) Reads() uint64 { return s.reading.calls.Load() / 2 }
+
+// LastRead returns when the last of the reads that [Stream.Reads] counts has ended. Before the first, it
+// returns the end of the handshake.
+func (s *Stream) LastRead() time.Time { return s.opened.Add(time.Duration(s.lastRead.Load())) }
 
 // WaitExpiring blocks until a dialed stream should be replaced, and then returns true. It returns
 // false once the stream has ended. The caller should dial first, and close this stream only if that
@@ -282,7 +288,7 @@ func (s *Stream) checkAndReschedule() error {
 	return nil
 }
 
-// progress detects a read or write that blocks for long, without reading a clock for each one.
+// progress detects a read or write that blocks for long, by counting checks instead of reading a clock.
 //
 // It counts checks instead of time. Suppose that this process is paused for a minute, while the
 // peer's empty frames arrive in the socket. When it resumes, a deadline would have expired before
@@ -312,13 +318,13 @@ func (p *progress) stalledFor() time.Duration {
 	return time.Duration(p.checks) * checkInterval
 }
 
-type progressReader struct {
-	in       io.Reader
-	progress *progress
-}
+// progressReader reads from a stream's connection, and records each read.
+type progressReader struct{ s *Stream }
 
 func (r progressReader) Read(p []byte) (int, error) {
-	r.progress.begin()
-	defer r.progress.end()
-	return r.in.Read(p)
+	r.s.reading.begin()
+	defer r.s.reading.end()
+	n, err := r.s.conn.Read(p)
+	r.s.lastRead.Store(int64(time.Since(r.s.opened)))
+	return n, err
 }

@@ -149,8 +149,12 @@ func (p *pinger) findSilent(peers map[statemachine.NodeID]bool, now time.Time, l
 		if peer.ping.Idle {
 			continue
 		}
-		if peer.stream != nil && peer.stream.Reads() != peer.reads { // a large frame is arriving
-			peer.recordHeard()
+		// Part of a large frame has arrived, or the stream's empty frame. The peer may have frozen just
+		// after it, almost a limit ago. If it counted as heard now, the limit would start again, and would
+		// also grow, because the time until this check would count as a delay.
+		if peer.stream != nil && peer.stream.Reads() != peer.reads {
+			peer.reads = peer.stream.Reads()
+			peer.silence.Heard(peer.stream.LastRead())
 		}
 		deadline, becameSilent := peer.silence.Check(now, late, p.roundTripLocked(node))
 		if becameSilent {
@@ -194,12 +198,8 @@ func (p *pinger) recordFrame(stream *transport.Stream) {
 		peer.silence.Restart(time.Now())
 		peer.stream = stream
 	}
-	peer.recordHeard()
-}
-
-func (p *pingedPeer) recordHeard() {
-	p.reads = p.stream.Reads()
-	p.silence.Heard(time.Now())
+	peer.reads = stream.Reads()
+	peer.silence.Heard(time.Now())
 }
 
 // receive records a ping from a peer.

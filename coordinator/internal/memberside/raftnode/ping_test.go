@@ -74,6 +74,24 @@ func TestSilentLeader_WasIdleFollower(t *testing.T) {
 	})
 }
 
+// A stream sends an empty frame periodically. The link fails at every phase of that period, so that
+// this frame is sometimes the last thing that arrives.
+func TestSilentLeader_LimitStartsAtLastByte(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const period, phaseStep = 2 * time.Second, 20 * time.Millisecond
+		const outage = 1500 * time.Millisecond // too long to count as a false alarm
+		c := startAtDistance(t, 3, 0)
+		for range period / phaseStep {
+			c.network.BlackHole(c.address(1), c.address(2))
+			start := time.Now()
+			time.Sleep(outage)
+			require.WithinRange(t, c.peers[2].node.failover.pinger.silentSince(1), start, start.Add(silenceLimit))
+			c.network.Heal(c.address(1), c.address(2))
+			time.Sleep(period - outage + phaseStep)
+		}
+	})
+}
+
 func TestSilentLeader_MinorityKeepsLeader(t *testing.T) {
 	for _, nodes := range []int{3, 5} {
 		simulate(t, fmt.Sprint(nodes, " voters"), func(t *testing.T) {
