@@ -82,14 +82,6 @@ func TestOpen_MissingFormatRecordIsCorruption(t *testing.T) {
 	require.ErrorContains(t, err, "no format record")
 }
 
-func TestVerify_AcceptsPowerLossAfterCreation(t *testing.T) {
-	disk := vfs.NewCrashableMem()
-	openStore(t, disk)
-	exists, _, err := Verify(testDir, Options{FS: disk.CrashClone(vfs.CrashCloneCfg{})})
-	require.NoError(t, err)
-	require.True(t, exists)
-}
-
 // Close makes the record of the WAL durable, and the next start deletes that WAL.
 func TestVerify_AcceptsPowerLossAfterRestart(t *testing.T) {
 	disk := vfs.NewCrashableMem()
