@@ -265,26 +265,30 @@ func TestOpen_AfterMoveThatFollowsLinks(t *testing.T) {
 	require.False(t, runJob(moved), "the minimum hold was lost")
 
 	// If the replicas were not copied in full, the directory that the link has become must not be deleted.
-	const logFiles = "replicas/*/raftlog/[0-9S]*[gD]" // the write-ahead logs, and SYNCED with their lengths
+	logFiles := []string{"replicas/*/raftlog/*.log", "replicas/*/raftlog/SYNCED"} // the write-ahead logs, and their lengths
 	truncate := func(path string) error { return os.Truncate(path, 0) }
 	for _, tc := range []struct {
-		pattern string
-		damage  func(path string) error
+		patterns []string
+		damage   func(path string) error
 	}{
-		{"replicas", os.RemoveAll},
+		{[]string{"replicas"}, os.RemoveAll},
 		{logFiles, os.Remove},
 		{logFiles, truncate},
 	} {
 		interrupted := filepath.Join(t.TempDir(), "interrupted")
 		require.NoError(t, exec.Command("cp", "-RL", original, interrupted).Run())
 		raftDir := filepath.Join(protocoltest.StorePath(interrupted), "raft")
-		paths, err := filepath.Glob(filepath.Join(raftDir, tc.pattern))
-		require.NoError(t, err)
-		for _, path := range paths {
-			require.NoError(t, tc.damage(path))
+		for _, pattern := range tc.patterns {
+			paths, err := filepath.Glob(filepath.Join(raftDir, pattern))
+			require.NoError(t, err)
+			require.NotEmpty(t, paths)
+			for _, path := range paths {
+				require.NoError(t, tc.damage(path))
+			}
 		}
-		_, err = member.Open(t.Context(), member.Config{Dir: interrupted, Size: 1})
+		_, err := member.Open(t.Context(), member.Config{Dir: interrupted, Size: 1})
 		require.ErrorIs(t, err, member.ErrDirectoryCorrupt)
+		require.ErrorContains(t, err, "repeat the move")
 
 		// On another host, that directory does not have the name of the link.
 		host, err := os.Hostname()

@@ -70,7 +70,7 @@ func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 	problems := cfg.validate()
 	random := 1 + rand.N(catalog.NodeID(catalog.MaxNodeID))
 	node := cmp.Or(datadir.Node(cfg.Dir), hooks.From(ctx).Node, random)
-	return opener.OpenMember(ctx, cfg.common(), bridge.Member{
+	c, err := opener.OpenMember(ctx, cfg.common(), bridge.Member{
 		Node:            node,
 		Name:            cfg.Name,
 		ElectionTimeout: networkedElection,
@@ -80,7 +80,14 @@ func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 			return cfg.openHost(ctx, node, p)
 		},
 	})
+	if errors.Is(err, ErrDirectoryCorrupt) {
+		return nil, fmt.Errorf("%w (%s)", err, corruptionAdvice)
+	}
+	return c, err
 }
+
+// corruptionAdvice is for any damaged file, because an interrupted move can leave any file missing or truncated.
+const corruptionAdvice = `if a move of the directory was interrupted, repeat the move; otherwise see "Lost or corrupt data" in docs/operations.md`
 
 // opener is the part of Open and ConfigFromEnv that members share with clients.
 var opener = bridge.DefaultOpener.(bridge.Opener[coordinator.ClientConfig, *coordinator.Coordinator])
