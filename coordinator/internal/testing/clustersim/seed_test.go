@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
 // This file runs one seed in a child process. An earlier seed in the same process would have filled
@@ -188,12 +190,10 @@ func runProcess(in input) (res result) {
 // therefore end at maxProgressTime, and the parent then treats the run like one whose time has stopped.
 func printProgress(ctx context.Context) {
 	for range maxProgressTime / progressInterval {
-		select {
-		case <-time.After(progressInterval):
-			fmt.Print(progressMarker)
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, progressInterval) {
 			return
 		}
+		fmt.Print(progressMarker)
 	}
 }
 
