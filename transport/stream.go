@@ -288,7 +288,7 @@ func (s *Stream) checkAndReschedule() error {
 	return nil
 }
 
-// progress detects a read or write that blocks for long, by counting checks instead of reading a clock.
+// progress detects a read or write that blocks for long.
 //
 // It counts checks instead of time. Suppose that this process is paused for a minute, while the
 // peer's empty frames arrive in the socket. When it resumes, a deadline would have expired before
