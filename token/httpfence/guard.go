@@ -220,7 +220,7 @@ func (g *Guard) wrap(next http.Handler, check fenceCheck) http.Handler {
 //
 // It returns a [*token.StaleError] for a stale token, and [token.ErrInvalid] if w
 // is invalid, has an idempotency key or is rejected by [Config.Verify]. If ctx is
-// canceled, it returns [context.Canceled]. Other errors wrap [ErrUnavailable] and their
+// canceled, the error wraps [context.Canceled]. Other errors wrap [ErrUnavailable] and their
 // cause. After a cancellation or a store error, the fence may have been raised.
 func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	if err := w.Validate(); err != nil {
@@ -261,12 +261,17 @@ func (g *Guard) accept(ctx context.Context, w token.Write, check fenceCheck) err
 
 // unavailable wraps err in ErrUnavailable, unless it reports only that the caller has canceled ctx.
 func unavailable(ctx context.Context, err error) error {
-	canceled := errors.Is(ctx.Err(), context.Canceled)
-	reportsContext := errors.Is(err, context.Canceled) || errors.Is(err, context.Cause(ctx)) // an http.Client returns the cause
-	if canceled && reportsContext {
+	if isCancellation(ctx, err) {
 		return cancellation(ctx)
 	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, err)
+}
+
+// isCancellation reports whether ctx was canceled, and err is the result of that.
+func isCancellation(ctx context.Context, err error) bool {
+	canceled := errors.Is(ctx.Err(), context.Canceled)
+	reportsContext := errors.Is(err, context.Canceled) || errors.Is(err, context.Cause(ctx)) // an http.Client returns the cause
+	return canceled && reportsContext
 }
 
 // cancellation returns the error of a canceled context with its cause, such as the loss of a lease.
@@ -274,7 +279,7 @@ func cancellation(ctx context.Context) error {
 	// An errgroup cancels its context with the first error. If that is a stale token for resource a, the
 	// canceled call for resource b must not match it.
 	cause := context.Cause(ctx)
-	for _, result := range []error{ErrUnavailable, token.ErrStale, token.ErrInvalid, token.ErrFenceChanged} {
+	for _, result := range []error{ErrUnavailable, token.ErrStale, token.ErrInvalid, token.ErrFenceChanged, context.DeadlineExceeded} {
 		if errors.Is(cause, result) {
 			return fmt.Errorf("%w: %v", ctx.Err(), cause)
 		}
@@ -292,7 +297,7 @@ func (g *Guard) verify(ctx context.Context, w token.Write) error {
 	ctx, cancel := context.WithTimeout(ctx, g.cfg.WaitTimeout)
 	defer cancel()
 	err := g.cfg.Verify(ctx, w)
-	if errors.Is(err, token.ErrInvalid) {
+	if errors.Is(err, token.ErrInvalid) && !isCancellation(ctx, err) {
 		return rejectedTokenError{err}
 	}
 	if err != nil {

@@ -81,12 +81,14 @@ func TestGuard_CancellationIsNoFailure(t *testing.T) {
 	require.NotErrorIs(t, err, httpfence.ErrUnavailable)
 
 	// An errgroup cancels its context with the error of a call for another resource.
-	for _, cause := range []error{httpfence.ErrUnavailable, token.ErrInvalid, &token.StaleError{Resource: "other"}} {
-		ctx, cancel := context.WithCancelCause(t.Context())
-		cancel(cause)
-		err := s.guard.Accept(ctx, token.Write{Resource: "/documents/7", Token: 5})
-		require.ErrorIs(t, err, context.Canceled)
-		require.NotErrorIs(t, err, cause)
+	for _, cause = range []error{httpfence.ErrUnavailable, token.ErrInvalid, &token.StaleError{Resource: "other"}, context.DeadlineExceeded} {
+		ctx, cancel = context.WithCancelCause(t.Context())
+		for _, when := range []string{"during Verify", "before the call"} {
+			err := s.guard.Accept(ctx, token.Write{Resource: "/documents/7", Token: 5})
+			require.ErrorIs(t, err, context.Canceled, when)
+			require.NotErrorIs(t, err, cause, when)
+		}
+		cancel(nil)
 	}
 }
 
