@@ -1,6 +1,7 @@
 package pebbleutil
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -18,7 +19,7 @@ import (
 // SyncedFile is the name of the file in which [RecordSyncs] keeps its records.
 const SyncedFile = "SYNCED"
 
-// syncedFileBytes is the size of SyncedFile. It is one sector, which a disk writes atomically.
+// syncedFileBytes is the size of SyncedFile. It is one sector, so a write is rarely torn.
 const syncedFileBytes = 512
 
 // RecordSyncs returns a file system for one database. It records how much of each write-ahead log
@@ -113,7 +114,7 @@ func (l recorderLock) Close() error {
 	r.file = nil
 	r.mu.Unlock()
 	if file != nil {
-		// Without these records, the database is only verified less thoroughly.
+		// If the latest records are lost, the database is only verified less thoroughly.
 		_ = file.Sync()
 		_ = file.Close()
 	}
@@ -220,19 +221,24 @@ func (r *syncRecorder) writeLocked() error {
 // prefixBytes is the size of an encoded prefix.
 const prefixBytes = 8 + 4
 
-// readSynced returns the records in the SyncedFile of dir. There are none if that file is missing
-// or damaged.
-func readSynced(fsys vfs.FS, dir string) (map[string]prefix, error) {
-	synced := map[string]prefix{}
+// readSyncedFile returns the content of the SyncedFile of dir.
+func readSyncedFile(fsys vfs.FS, dir string) ([]byte, error) {
 	file, err := fsys.Open(fsys.PathJoin(dir, SyncedFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		return synced, nil
-	}
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
-	data, err := io.ReadAll(io.LimitReader(file, syncedFileBytes))
+	return io.ReadAll(io.LimitReader(file, syncedFileBytes))
+}
+
+// readSynced returns the records in the SyncedFile of dir. There are none if that file is missing
+// or damaged.
+func readSynced(fsys vfs.FS, dir string) (map[string]prefix, error) {
+	synced := map[string]prefix{}
+	data, err := readSyncedFile(fsys, dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return synced, nil
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -250,18 +256,27 @@ func readSynced(fsys vfs.FS, dir string) (map[string]prefix, error) {
 	return synced, nil
 }
 
-// checkSyncedFileExists returns an error if the SyncedFile of the database in dir is missing or truncated,
-// which no crash can cause. Without this check:
+// checkSyncedFileExists returns an error if the SyncedFile of the database in dir is missing, truncated
+// or all zeros, which no crash can cause. Without this check:
 //
 //  1. An operator moves a data directory. The tool is interrupted after the tables and the manifest.
 //  2. The WALs are missing, and so is their record. The rest is a valid database with an earlier state.
 //  3. The node has forgotten a lock, and grants its key again.
+//
+// The zeros are left by a tool that sets the length of a file before it writes. Any other checksum mismatch
+// is tolerated: the file is overwritten without a sync, so a power loss may leave parts of two versions.
 func checkSyncedFileExists(fsys vfs.FS, dir string) error {
-	found, err := readPrefix(fsys, fsys.PathJoin(dir, SyncedFile), syncedFileBytes)
-	if err == nil && found.Length < syncedFileBytes {
-		return fmt.Errorf("%s has %d bytes, want %d", SyncedFile, found.Length, syncedFileBytes)
+	data, err := readSyncedFile(fsys, dir)
+	if err != nil {
+		return err
 	}
-	return err
+	if len(data) < syncedFileBytes {
+		return fmt.Errorf("%s has %d bytes, want %d", SyncedFile, len(data), syncedFileBytes)
+	}
+	if len(bytes.Trim(data, "\x00")) == 0 {
+		return fmt.Errorf("%s has only zeros", SyncedFile)
+	}
+	return nil
 }
 
 // verifySynced checks that the files in dir still begin with the bytes that were synced.

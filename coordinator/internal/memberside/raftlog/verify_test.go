@@ -28,6 +28,7 @@ func TestVerify_DetectsDamage(t *testing.T) {
 		data[len(data)/2] ^= 0xff
 		return data
 	}
+	zeroAll := func(data []byte) []byte { return make([]byte, len(data)) }
 	dropEnd := func(data []byte) []byte { return data[:len(strings.TrimRight(string(data), "\x00"))-16] }
 	for name, test := range map[string]struct {
 		file   string                   // part of the name; the last match is damaged
@@ -41,6 +42,7 @@ func TestVerify_DetectsDamage(t *testing.T) {
 		"missing marker":     {"marker.manifest", nil},
 		"missing records":    {pebbleutil.SyncedFile, nil},
 		"truncated records":  {pebbleutil.SyncedFile, dropEnd},
+		"unwritten records":  {pebbleutil.SyncedFile, zeroAll},
 	} {
 		t.Run(name, func(t *testing.T) {
 			fsys := disk.CrashClone(vfs.CrashCloneCfg{})
