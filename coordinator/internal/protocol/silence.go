@@ -12,7 +12,7 @@ import "time"
 // these rules:
 //
 //  1. The other process is silent if nothing arrives within a limit. Any byte counts, because on a
-//     narrow link a ping can be behind a large message.
+//     narrow link a ping can be behind a large message. TLS delivers bytes a record at a time.
 //  2. The limit grows with the round-trip time, and with recent delays. A false alarm thus raises
 //     the limit, up to the election timeout. The effect of a delay fades with time.
 //  3. If this process itself runs late, the limit starts anew. Suppose that it is paused. When it
@@ -58,7 +58,7 @@ func (l *silenceLimit) get(now time.Time, roundTrip time.Duration) time.Duration
 	return roundTrip + max(l.min+roundTrip, delayFactor*l.recentDelay(now))
 }
 
-// The time between a member's pings, and the shortest limit for a Peer, in percent of the election
+// The time between a member's pings, and the shortest limit for a peer, in percent of the election
 // timeout. A false alarm can cost an election, and a pause can begin just before a ping is due. The
 // difference therefore exceeds the 100 ms for which a CPU quota stops a process.
 const (
@@ -66,7 +66,7 @@ const (
 	peerLimitPercent    = 18
 )
 
-// maxRoundTripPercent is the round-trip time above which a Peer is never silent, in percent of the
+// maxRoundTripPercent is the round-trip time above which a peer is never silent, in percent of the
 // election timeout. Its limit would end about when Raft's own election begins:
 //
 //  1. Leader A is cut off. C's election timer expires, and B grants C's PreVote request.
@@ -90,7 +90,7 @@ type PeerSilence struct {
 	silent time.Time // see SilentSince
 }
 
-// NewPeerSilence returns a Peer that is not silent.
+// NewPeerSilence returns a PeerSilence for a peer that is not silent.
 func NewPeerSilence(election time.Duration) *PeerSilence {
 	scale := max(election, minScale)
 	return &PeerSilence{
@@ -100,14 +100,19 @@ func NewPeerSilence(election time.Duration) *PeerSilence {
 	}
 }
 
-// Heard records that something has arrived from the peer.
-func (p *PeerSilence) Heard(now time.Time) {
-	// After a longer gap, Raft would have replaced a leader anyway, so that was no false alarm.
-	if gap := now.Sub(p.since); gap <= p.limit.max {
-		p.limit.recordDelay(now, gap-p.interval)
-	}
-	p.since = now
+// Heard records that something has arrived from the peer at the given time.
+func (p *PeerSilence) Heard(arrived time.Time) {
 	p.silent = time.Time{}
+	// Suppose that data arrives, and this process is paused before it is reported. A late check then starts
+	// the limit anew under rule 3. If the report moved that start back, the pause would count as silence.
+	if arrived.Before(p.since) {
+		return
+	}
+	// After a longer gap, Raft would have replaced a leader anyway, so that was no false alarm.
+	if gap := arrived.Sub(p.since); gap <= p.limit.max {
+		p.limit.recordDelay(arrived, gap-p.interval)
+	}
+	p.since = arrived
 }
 
 // Restart starts the limit anew. The time since data last arrived does not count as a delay.
@@ -154,7 +159,7 @@ type SilenceDetector struct {
 	silent bool
 }
 
-// NewSilenceDetector returns a Detector for a member that is not silent. Its limit is short, because a false alarm
+// NewSilenceDetector returns a detector for a member that is not silent. Its limit is short, because a false alarm
 // costs only a read on each of the other members.
 func NewSilenceDetector(election time.Duration) *SilenceDetector {
 	scale := max(election, minScale)
@@ -197,7 +202,7 @@ func (d *SilenceDetector) Answered(now time.Time, elapsed, roundTrip time.Durati
 	d.limit.recordDelay(now, elapsed-roundTrip)
 }
 
-// Step returns the next action. The caller must call it when Action.Next has passed, and when a
+// Step returns the next action. The caller must call it when SilenceAction.Next has passed, and when a
 // request begins to wait while no step is due.
 func (d *SilenceDetector) Step(now time.Time, in SilenceInput) SilenceAction {
 	a := d.step(now, in)

@@ -196,6 +196,18 @@ func TestPeerSilence(t *testing.T) {
 	}
 }
 
+func TestPeerSilence_EarlierDataKeepsRestart(t *testing.T) {
+	const pause = 500 * ms
+	p := NewPeerSilence(time.Second)
+	arrived := time.Unix(10, 0)
+	resumed := arrived.Add(pause)
+	want, _ := p.Check(resumed, pause, 0)
+	p.Heard(arrived)
+	deadline, becameSilent := p.Check(resumed.Add(ms), 0, 0)
+	require.False(t, becameSilent)
+	require.Equal(t, want, deadline)
+}
+
 func TestPeerSilence_DistantIsNeverSilent(t *testing.T) {
 	p := NewPeerSilence(time.Second)
 	heard := time.Unix(10, 0)

@@ -149,9 +149,9 @@ func (p *pinger) findSilent(peers map[statemachine.NodeID]bool, now time.Time, l
 		if peer.ping.Idle {
 			continue
 		}
-		// Part of a large frame has arrived, or the stream's empty frame. The peer may have frozen just
-		// after it, almost a limit ago. If it counted as heard now, the limit would start again, and would
-		// also grow, because the time until this check would count as a delay.
+		// Part of a large frame has arrived, or the stream's empty frame. Use the time of that read.
+		// Suppose that the peer sends an empty frame and freezes, and this check runs 170 ms later. With the
+		// time of the check, the limit would start 170 ms late, and would also grow, as after a false alarm.
 		if peer.stream != nil && peer.stream.Reads() != peer.reads {
 			peer.reads = peer.stream.Reads()
 			peer.silence.Heard(peer.stream.LastRead())
