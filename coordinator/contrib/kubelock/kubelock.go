@@ -121,7 +121,8 @@ func (l *Lock) acquire(ctx context.Context, leaseDuration time.Duration) (*coord
 // Run is like [leaderelection.RunOrDie], but frees the key as soon as the work has stopped. It sets config.Lock,
 // and config.LeaseDuration if that is zero. The context of OnStartedLeading is also canceled if the lease is lost.
 // OnStartedLeading must block until its work has stopped: when it returns, the leadership ends. Until then
-// Run keeps the key, however long that takes.
+// Run keeps the key, however long that takes, unless the lease is lost or the process pauses; see Pauses in the
+// package comment. Before it frees the key, it also waits for OnStoppedLeading to return.
 //
 // Run returns nil after ctx is done, or OnStartedLeading has returned by itself. It returns
 // [coordinator.ErrLeaseLost] if the leadership was lost, and fails like [New] if config is invalid or no
@@ -159,7 +160,8 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 	}
 	config.Callbacks.OnStoppedLeading = func() {
 		// The elector makes no more updates. If the work outlasted the last reservation, the timer would
-		// release the key, and a second leader would start beside it. onStopped may wait for that work.
+		// release the key, and a second leader would start beside it. onStopped may wait for that work,
+		// so stop the timer first.
 		if t := l.term.Load(); t != nil {
 			t.expiry.Stop()
 		}
