@@ -342,9 +342,13 @@ func TestExecute_Errors(t *testing.T) {
 	expect(t, "run k -- ./main.go", exitCannotExec)
 
 	down := "--insecure --cluster c --command-timeout 10ms --endpoints " + testutil.ReserveAddrs(t, 1)[0]
-	expect(t, down+" status", exitUnavailable, "--endpoints")
-	expect(t, down+" lock watch k", exitUnavailable)
-	expect(t, down+" run k -- true", exitRunFailure, "unavailable")
+	// On real time, the timeout could pass before the first request, which would then have no cause to report.
+	synctest.Test(t, func(t *testing.T) {
+		expect(t, down+" status", exitUnavailable, "--endpoints")
+		expect(t, down+" lock watch k", exitUnavailable)
+		expect(t, down+" lock acquire k --for 1m", exitRunFailure, "unavailable")
+	})
+	expect(t, down+" run k -- true", exitRunFailure) // acquires in the same way, but a bubble cannot subscribe to signals
 	t.Setenv("PALISADE_INSECURE", "maybe")
 	expect(t, "status", exitUsage, "PALISADE_INSECURE")
 }
