@@ -25,9 +25,6 @@ const (
 	maxStartupLogInterval = time.Minute
 
 	maxLoggedPeers = 8
-
-	// maxQuorumWait is how long Started waits for a quorum.
-	maxQuorumWait = time.Minute
 )
 
 // Started returns nil once a rollout may go on to the next process. Use it as the readiness probe of
@@ -38,12 +35,16 @@ const (
 // has started when the members have reached it at its advertised address and none is waiting to be
 // replaced, and a client when it has connected. The cluster must also allow the process's TTL.
 //
-// Each also counts as started after one minute in which
-// it could not reach a quorum of every group, so that a fix can be deployed during an outage. A process
-// cannot tell an outage from a mistake in its own certificate or seeds, so a rollout of such a
-// mistake also goes on after a minute.
+// The seeds of a member or a spare must also resolve, and lead to that process and to others. A new
+// process therefore waits for any DNS cache.
 //
-// Until then, the error says what the process waits for. Afterwards Started fails only with
+// A process also starts if it has evidence that the cluster is down, so that a fix can be deployed
+// during an outage. Such evidence is that most members refuse connections, or that a process which has
+// started cannot reach them either. That takes about 5 election timeouts, or 30 if the members answer but
+// commit nothing. Time alone never suffices: a process does not start while its own seeds, certificate
+// or network may be what keeps it from the cluster, so the rollout of such a mistake stops.
+//
+// Until the process has started, the error says what it waits for. Afterwards Started fails only with
 // [ErrClosed], once the process begins to stop. Unlike [Coordinator.Ready], it thus keeps a service reachable
 // while the cluster has no quorum. Do not use it as a startup probe, which would kill a
 // member that needs long to catch up.
@@ -63,10 +64,14 @@ func (c *Coordinator) checkStarted() error {
 		return nil
 	}
 	health := c.health()
-	if err := cmp.Or(health.StorageErr, health.MemberErr); err != nil {
-		return err
-	}
-	if health.CatchUpErr != nil {
+	switch {
+	case health.StorageErr != nil:
+		return health.StorageErr
+	case health.SeedsErr != nil:
+		return appendPeerErrors(fmt.Errorf("%w: %w", ErrUnavailable, health.SeedsErr), health.PeersToReport())
+	case health.MemberErr != nil:
+		return appendPeerErrors(health.MemberErr, health.PeersToReport())
+	case health.CatchUpErr != nil:
 		return c.unavailable(health.CatchUpErr)
 	}
 	if router := c.view().router; !router.Connected() {
@@ -75,8 +80,16 @@ func (c *Coordinator) checkStarted() error {
 	if err := c.checkTTL(); err != nil {
 		return err
 	}
-	c.started.Store(true)
+	c.setStarted()
 	return nil
+}
+
+// setStarted makes checkStarted succeed from now on.
+func (c *Coordinator) setStarted() {
+	c.started.Store(true)
+	if c.host != nil {
+		c.host.SetStarted()
+	}
 }
 
 // checkTTL compares the configured TTL with the cluster's limits, which Open and Connect did not know.
@@ -95,50 +108,30 @@ func (c *Coordinator) checkTTL() error {
 	return fmt.Errorf("%w: %w", ErrInvalid, err)
 }
 
-// lacksQuorum reports whether a process that has not started knows no cluster, or a group of which it
-// reaches no quorum.
-func (c *Coordinator) lacksQuorum() bool {
-	v := c.view()
-	if !v.router.Connected() {
-		return true
-	}
-	if c.host == nil {
-		return false
-	}
-	for _, g := range v.groups {
-		if !g.route.Status().Ready {
-			return true
-		}
-	}
-	return false
-}
-
-// watchStartup logs what the process waits for, until it is ready for the first time or stops. It
-// also applies the time limit of Started.
+// watchStartup logs what the process waits for, until it has started and is ready, or stops. It
+// also lets the process start if its cluster is down.
 //
 // Open and Connect do not wait for other processes, and Acquire waits without a time limit. Without
 // these records, a program whose peers are down or misconfigured would just hang. The components
 // that lose a peer later log that themselves, so a ready process needs no timer here.
 func (c *Coordinator) watchStartup() {
 	start := time.Now()
-	hadQuorum := start
 	nextWarning := start
 	var interval time.Duration // 0 until the first warning
 	for delay := startupGrace; wait.Sleep(c.accepting, delay); delay = startupPollInterval {
-		if c.checkStarted() == nil || !c.lacksQuorum() {
-			hadQuorum = time.Now()
-		} else if time.Since(hadQuorum) >= maxQuorumWait {
-			c.logger.Warn("reporting the process as started without a quorum; a rollout will go on", "waited", maxQuorumWait)
-			c.started.Store(true)
+		if c.checkStarted() != nil && c.health().FoundDown {
+			c.logger.Warn("reporting the process as started, because the cluster is down; a rollout will go on")
+			c.setStarted()
 		}
 
-		err := c.readiness(func(cause error) error { return cause })
+		health := c.health()
+		err := cmp.Or(c.readiness(func(cause error) error { return cause }), health.SeedsErr)
 		waited := time.Since(start).Round(time.Second)
 		switch {
 		case errors.Is(err, ErrClosed):
 			return
 		case err == nil:
-			c.started.Store(true)
+			c.setStarted()
 			if interval > 0 {
 				// This is a warning so that it appears wherever the others did.
 				c.logger.Warn("no longer waiting for the cluster; ready", "waited", waited)
@@ -148,7 +141,6 @@ func (c *Coordinator) watchStartup() {
 			continue
 		}
 
-		health := c.health()
 		peers := c.peerProblems(health.PeersToReport(), errors.Is(err, errNotConnected) && health.Outage == "")
 		localErr := cmp.Or(health.StorageErr, health.MemberErr)
 		if localErr == nil && len(peers) == 0 && waited < electionGrace {
@@ -158,6 +150,9 @@ func (c *Coordinator) watchStartup() {
 			localErr = protocol.OutageError(health.Outage)
 		}
 		attrs := []any{"waited", waited, "cause", cmp.Or(localErr, err).Error()}
+		if health.SeedsErr != nil && !errors.Is(err, health.SeedsErr) {
+			attrs = append(attrs, "seeds", health.SeedsErr.Error())
+		}
 		if len(peers) > 0 {
 			listed := peers[:min(len(peers), maxLoggedPeers)]
 			attrs = append(attrs, "peers", strings.Join(listed, "; ")+formatMore(len(peers)-len(listed)))

@@ -242,7 +242,8 @@ func (c *Coordinator) health() protocol.Health {
 	if c.host != nil {
 		return c.host.Health()
 	}
-	health := protocol.Health{Peers: c.view().router.Peers()}
+	router := c.view().router
+	health := protocol.Health{Peers: router.Peers(), FoundDown: router.FoundDown()}
 	connected := slices.ContainsFunc(health.Peers, func(p protocol.Peer) bool { return p.Reachable })
 	for i, p := range health.Peers {
 		var outage protocol.OutageError

@@ -161,3 +161,21 @@ func (s promiseState) successors() (all []promiseState) {
 	}
 	return all
 }
+
+func TestPlan_RecordsProgressOfWait(t *testing.T) {
+	c := clusterOf(t, 1, 2, 3)
+	c.Wait = 63 * time.Second
+	for _, step := range []struct{ waited, recorded time.Duration }{
+		{4 * time.Second, 0},
+		{6 * time.Second, 6 * time.Second},
+		{10 * time.Second, 6 * time.Second},
+		{0, 0}, // another cluster may yield
+		{62 * time.Second, 62 * time.Second},
+		{63 * time.Second, 0},
+	} {
+		require.Positive(t, c.Wait)
+		c = c.Plan(nil, Times{Waited: step.waited})
+		require.Equal(t, step.recorded, c.Waited, "after %v", step.waited)
+	}
+	require.Zero(t, c.Wait)
+}

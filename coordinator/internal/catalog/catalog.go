@@ -45,6 +45,7 @@
 //	exchange.go   how a replica moves
 //	leaders.go    which member leads a replica set
 //	ready.go      when a rollout may stop the next member
+//	started.go    when a rollout may go on without a quorum, and which seeds stop it
 //	trust.go      whose catalog a node believes
 //	recovery.go   when a process retires its store, and which of two clusters yields
 //
@@ -144,6 +145,8 @@ type Catalog struct {
 	// Wait is how long a new cluster must grant no locks, so that the leases of an
 	// earlier cluster can end. Plan resets it to zero when that time has passed.
 	Wait time.Duration `cbor:"6,keyasint,omitzero"`
+	// Waited is how much of Wait is known to have passed; see recordWait.
+	Waited time.Duration `cbor:"18,keyasint,omitzero" json:",omitzero"`
 	// InitialCounter is the value at which the token counter of each group starts. In a recovered
 	// cluster, it is the highest counter that a participant knew.
 	InitialCounter uint64 `cbor:"15,keyasint,omitzero" json:",omitzero"`

@@ -4,22 +4,21 @@ import (
 	"cmp"
 	"reflect"
 	"slices"
+	"time"
 
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 // Plan returns the next version of c, or c itself if there is nothing to change.
 //
-// In order, Plan ends the recovery wait, records the progress that the groups' leaders report, chooses
+// In order, Plan advances the recovery wait, records the progress that the groups' leaders report, chooses
 // the successors that are due, advances the exchanges, rebalances the replicas if every member that
 // can receive one is running, and raises the machine version.
 //
 // reports includes those of the spares.
 func (c *Catalog) Plan(reports Reports, times Times) *Catalog {
 	next := c.next()
-	if times.Waited >= c.Wait {
-		next.Wait = 0
-	}
+	next.recordWait(times.Waited)
 	next.recordProgress(reports)
 	next.replaceStores(reports, times)
 	next.updateMembers(reports)
@@ -35,6 +34,27 @@ func (c *Catalog) Plan(reports Reports, times Times) *Catalog {
 		return c
 	}
 	return next
+}
+
+// checkpointInterval is how often the progress of a wait is stored. A restart loses at most this.
+const checkpointInterval = 5 * time.Second
+
+// recordWait ends the wait of a new cluster, or records its progress. waited is Times.Waited. If the
+// progress were only in memory:
+//
+//  1. A program takes a lock at its start, and exits if that takes a minute.
+//  2. The wait is longer, so all processes exit and restart.
+//  3. Each restart begins the wait again, and no lock is ever granted.
+//
+// The progress falls when another cluster announces that it may yield.
+func (c *Catalog) recordWait(waited time.Duration) {
+	switch {
+	case waited >= c.Wait:
+		c.Wait = 0
+		c.Waited = 0
+	case waited < c.Waited, waited >= c.Waited+checkpointInterval:
+		c.Waited = waited
+	}
 }
 
 // recordProgress records the promotions and removals that groups have committed, and drops

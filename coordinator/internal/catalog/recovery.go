@@ -135,13 +135,36 @@ type Decision struct {
 	Join   *Catalog    // the cluster in which the process continues, or nil
 }
 
-// A Decider makes the decisions of one process. It is kept in memory, and must be reset to the zero
-// value whenever the process omits a round because its cluster works.
+// A Loss is the progress of a process towards retiring from a lost cluster. The process stores it,
+// because a program that exits after a minute without a lock would otherwise never retire.
+type Loss struct {
+	// Lasted is how much of RetireAfter has passed, rounded down to a multiple of checkpointInterval.
+	Lasted time.Duration
+	// Processes holds the node at each address of the last complete round.
+	Processes map[string]NodeID
+}
+
+// A Decider makes the decisions of one process. It must be reset to the zero value whenever the
+// process omits a round because its cluster works.
 type Decider struct {
-	pending  RetireCause // what the latest rounds have agreed on
-	since    time.Time   // the end of the first of them
-	last     time.Time   // the end of the last of them
-	mayYield bool        // see MayYield
+	pending   RetireCause       // what the latest rounds have agreed on
+	lasted    time.Duration     // from the end of the first of them until last, without pauses
+	last      time.Time         // the end of the last of them
+	processes map[string]NodeID // see Loss.Processes
+	mayYield  bool              // see MayYield
+}
+
+// ResumeDecider returns the Decider of a process that has stored loss, and has then restarted.
+func ResumeDecider(loss Loss) Decider {
+	return Decider{pending: CauseLost, lasted: loss.Lasted, processes: loss.Processes}
+}
+
+// Loss returns the progress to store, which is the zero value until the first checkpoint.
+func (d *Decider) Loss() Loss {
+	if d.pending != CauseLost || d.lasted < checkpointInterval {
+		return Loss{}
+	}
+	return Loss{Lasted: min(d.lasted, RetireAfter).Truncate(checkpointInterval), Processes: d.processes}
 }
 
 // Pending reports whether the process may retire after its next rounds, and so must go on making them.
@@ -162,18 +185,59 @@ func (d *Decider) Decide(r Round, self Answer) Decision {
 	// either way counts as not made.
 	mayRetire := len(r.whole()) == 0 || d.mayYield
 	inconclusive := decision == Decision{} && len(r.Silent()) > 0 && mayRetire
-	if inconclusive && consecutive {
+	switch {
+	case d.pending == CauseLost && r.continuesLoss(d.processes):
+	case inconclusive && consecutive:
 		return Decision{}
-	}
-	if decision.Retire != d.pending || !consecutive {
+	case decision.Retire != d.pending || !consecutive:
 		d.pending = decision.Retire
-		d.since = r.Ended
+		d.lasted = 0
+		d.last = r.Ended
+	}
+	if consecutive {
+		d.lasted += r.Ended.Sub(d.last)
 	}
 	d.last = r.Ended
-	if atOnce || r.Began.Sub(d.since) >= RetireAfter {
+	if decision.Retire == CauseLost {
+		d.processes = r.nodesByAddress()
+	}
+
+	// A cluster that may still renew leases yields only when the other has committed that its wait
+	// starts again. Otherwise the members of the other could restart, forget the announcement, and
+	// resume a wait that is nearly over.
+	awaitsReset := decision.Retire == CauseYield && decision.Join.Waited > 0 && self.Catalog.ReachesQuorum(self.Report)
+	beforeLookup := d.lasted - r.Ended.Sub(r.Began)
+	if atOnce || beforeLookup >= RetireAfter && !awaitsReset {
 		return decision
 	}
 	return Decision{}
+}
+
+// nodesByAddress returns the node that has answered at each address.
+func (r Round) nodesByAddress() map[string]NodeID {
+	nodes := map[string]NodeID{}
+	for _, a := range r.Answers {
+		if a.At != "" {
+			nodes[a.At] = a.Node
+		}
+	}
+	return nodes
+}
+
+// continuesLoss reports whether r finds no whole cluster, and no address or process other than known,
+// which are those of a complete round that found none either. Such a round keeps the progress
+// towards RetireAfter, even if it is incomplete or follows a pause. Otherwise:
+//
+//  1. All pods are deleted. One finishes a job first, and the new pods learn of the cluster from it.
+//  2. It exits after they have waited for 50 seconds. A DNS cache lists it for 30 more.
+//  3. That exceeds maxRoundGap, so they would start the minute again.
+//
+// RetireAfter gives the seeds time to list a process that the first round has missed, and r shows that
+// they still list none. Retiring needs a complete round all the same.
+func (r Round) continuesLoss(known map[string]NodeID) bool {
+	isNew := func(a Answer) bool { return a.At != "" && known[a.At] != a.Node }
+	isUnknown := func(address string) bool { return known[address] == 0 }
+	return len(r.whole()) == 0 && !r.any(isNew) && !slices.ContainsFunc(r.Silent(), isUnknown)
 }
 
 // decide returns the decision that follows from r. Unless atOnce is set, it must hold for RetireAfter.
@@ -350,7 +414,7 @@ func (d *Decider) describeOutlook(r Round) string {
 		remaining += RetireAfter
 	}
 	if undecided && d.pending == CauseLost && len(obstacles) == 0 {
-		remaining -= min(r.Ended.Sub(d.since), RetireAfter)
+		remaining -= min(d.lasted+r.Ended.Sub(d.last), RetireAfter)
 	}
 	remaining = remaining.Round(time.Second)
 

@@ -206,6 +206,51 @@ func TestDecide_NeedsConsecutiveRounds(t *testing.T) {
 	require.Equal(t, CauseLost, d.Decide(lost.at(60), lost.Answers[0]).Retire, "one failed lookup does not start the minute again")
 }
 
+// In each case, node 1 and the spares 4 to 6 have found the cluster lost for 40 seconds. Other rounds
+// follow for 40 seconds, or none. The result is the second in which the next rounds make node 1 retire.
+func TestDecide_KeepsProgress(t *testing.T) {
+	const counted, resumed, restarted = 80, 100, 140
+	c := clusterOf(t, 1, 2, 3)
+	lost := roundOf(c, 1, 4, 5, 6)
+	rest := roundOf(c, 1, 4, 5)
+	withSilent := func(node NodeID) Round {
+		r := roundOf(c, 1, 4, 5)
+		r.Lookup.Addresses = append(r.Lookup.Addresses, address(node))
+		return r
+	}
+	reused := roundOf(c, 1, 4, 5)
+	reused.Answers[2].Node = 7
+	for name, tc := range map[string]struct {
+		want            int64
+		meanwhile, next Round
+	}{
+		"a known address is silent":     {counted, withSilent(6), rest},
+		"too few processes":             {counted, roundOf(c, 1, 4), rest},
+		"an unknown address is silent":  {restarted, withSilent(7), rest},
+		"a majority answers":            {restarted, roundOf(c, 1, 2, 4), rest},
+		"restart":                       {resumed, Round{}, rest},
+		"restart, and a new process":    {restarted, Round{}, roundOf(c, 1, 4, 7)},
+		"restart, and a reused address": {restarted, Round{}, reused},
+	} {
+		var d Decider
+		self := lost.Answers[0]
+		for second := range int64(41) {
+			require.Zero(t, d.Decide(lost.at(second), self), name)
+		}
+		if tc.meanwhile.Answers == nil {
+			d = ResumeDecider(d.Loss())
+		} else {
+			for second := int64(41); second < counted; second++ {
+				require.Zero(t, d.Decide(tc.meanwhile.at(second), self), name)
+			}
+		}
+		for second := int64(counted); second < tc.want; second++ {
+			require.Zero(t, d.Decide(tc.next.at(second), self), name)
+		}
+		require.Equal(t, CauseLost, d.Decide(tc.next.at(tc.want), self).Retire, name)
+	}
+}
+
 // Each case starts from a round of node 1, whose seeds lead only to a later cluster.
 func TestDecide_TwoClusters(t *testing.T) {
 	const stays, yields, superseded = "stays", "yield after 60s", "yield after 0s"
@@ -219,6 +264,10 @@ func TestDecide_TwoClusters(t *testing.T) {
 		"persistent":           {stays, func(r *Round, _, _ *Catalog) { r.Answers[1].Report.Ephemeral = false }},
 		"repair is off":        {stays, func(_ *Round, own, _ *Catalog) { own.AutoRepair.Disabled = true }},
 		"older first ancestor": {superseded, func(_ *Round, own, other *Catalog) { other.Origin = own.Origin - 1 }},
+		"the other has not reset its wait": {stays, func(r *Round, _, other *Catalog) {
+			r.Answers[0].Report.Connected = []StoreID{"store-2"}
+			other.Waited = time.Second
+		}},
 		"older, but lost": {stays, func(r *Round, own, other *Catalog) {
 			other.Origin = own.Origin - 1
 			r.Answers = r.Answers[:4]

@@ -134,6 +134,8 @@ type Host interface {
 	// Holders returns the holders of the claimed keys. The result may be stale.
 	Holders(statemachine.GroupID, []statemachine.Claim) []statemachine.Holder
 
+	// SetStarted records that the process has let its rollout go on. It does not block.
+	SetStarted()
 	// BeginHandover asks the cluster to replace this node, whose process is stopping. It does not block.
 	BeginHandover()
 	// WaitHandover blocks until the cluster can do without this node. If ctx is done first, the error says
@@ -356,6 +358,9 @@ type Health struct {
 	Outage         string // see catalog.Decider.Outage
 	CatchUpErr     error  // what the node's replicas have waited for since they started, or nil
 	Peers          []Peer // sorted by ID
+
+	SeedsErr  error // see catalog.StartCheck
+	FoundDown bool  // the process has evidence that the cluster is down, and may start without it
 }
 
 // Peer is the result of the last attempt to connect to a member.

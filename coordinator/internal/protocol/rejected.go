@@ -2,8 +2,11 @@ package protocol
 
 import (
 	"cmp"
+	"crypto/x509"
 	"errors"
 	"fmt"
+
+	"github.com/palisade-go/palisade/transport"
 )
 
 // ErrPeerRejected is matched by every [*PeerRejectedError].
@@ -65,6 +68,27 @@ func RejectsWorkingPeer(err error) bool {
 		return false
 	}
 	return true
+}
+
+// ShowsStopped reports whether the error of a dial shows that no member works at the address. A
+// timeout or an untrusted certificate does not, because the dialing process may be the cause.
+//
+// A firewall or a wrong port can refuse a connection too, so no decision about leases may rely on this.
+func ShowsStopped(err error) bool {
+	var (
+		invalid  x509.CertificateInvalidError
+		rejected *transport.RejectedError
+	)
+	switch {
+	case errors.As(err, &invalid):
+		return invalid.Reason == x509.Expired // every other process rejects that peer too
+	case errors.As(err, &rejected):
+		return rejected.ByPeer && rejected.Code == CodeFailed
+	case errors.Is(err, transport.ErrHandshake):
+		// A sidecar proxy accepts the connection for a process that is down, and then closes it.
+		return !errors.Is(err, transport.ErrHandshakeTimeout)
+	}
+	return errors.Is(err, transport.ErrRefused) || errors.As(err, new(OutageError))
 }
 
 // Is reports whether target is [ErrPeerRejected].

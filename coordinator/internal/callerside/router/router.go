@@ -125,6 +125,7 @@ type Router struct {
 	members   map[statemachine.NodeID]*member // all but this process
 	seeds     map[string]error                // the addresses that failed in the last dialSeeds
 	rejected  error                           // ErrRejected or nil, according to that call
+	foundDown bool                            // see FoundDown
 	roundTrip time.Duration                   // of the latest connection
 	changed   wait.Signal                     // broadcast when the members change, one falls silent, or a dial or dialSeeds ends
 }
@@ -473,6 +474,14 @@ func (r *Router) Peers() (peers []protocol.Peer) {
 	return peers
 }
 
+// FoundDown reports whether the last attempt to make a first connection has shown that the cluster is
+// down: at most addresses of the seeds, no process listens, or one reports an outage.
+func (r *Router) FoundDown() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.foundDown
+}
+
 // reportsSeed reports whether the result of dialing a seed is worth logging and listing in Peers.
 // Before the first connection, every failure is. Afterwards, only a seed of another cluster is, or
 // one that explains an outage.
@@ -810,11 +819,16 @@ func (r *Router) dialSeeds(done func() bool) {
 	r.seeds = failed
 	r.rejected = nil
 	rejections := 0
+	stopped := 0
 	for _, err := range failed {
 		if errors.Is(err, transport.ErrRejected) {
 			rejections++
 		}
+		if protocol.ShowsStopped(err) {
+			stopped++
+		}
 	}
+	r.foundDown = !r.Connected() && stopped >= catalog.Quorum(len(failed))
 	if !r.Connected() && rejections > 0 && 2*rejections >= len(failed) {
 		r.rejected = ErrRejected
 	}

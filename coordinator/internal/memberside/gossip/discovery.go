@@ -47,11 +47,41 @@ type Seeds struct {
 	mu      sync.Mutex
 	lookup  catalog.Lookup // the latest
 	promise catalog.Promise
+	problem error // see Problem
+	started bool  // see catalog.Answer.Started
 }
 
 // NewSeeds returns the state for the given host:port addresses.
 func NewSeeds(names []string) *Seeds {
-	return &Seeds{names: names, lookedUp: make(chan struct{}), lookup: catalog.Lookup{Unresolved: names}}
+	s := &Seeds{names: names, lookedUp: make(chan struct{}), lookup: catalog.Lookup{Unresolved: names}}
+	if len(names) > 0 {
+		s.problem = errAskingSeeds
+	}
+	return s
+}
+
+// Problem returns the latest catalog.StartCheck.SeedsErr. Once it has returned nil, it always does,
+// because some name servers give only a part of the addresses in each answer.
+func (s *Seeds) Problem() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.problem
+}
+
+func (s *Seeds) setProblem(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.problem != nil {
+		s.problem = err
+	}
+}
+
+// SetStarted records that the process has started, so that its seeds need no further check.
+func (s *Seeds) SetStarted() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.started = true
+	s.problem = nil
 }
 
 func (s *Seeds) setLookup(l catalog.Lookup) {
@@ -161,6 +191,7 @@ func (g *Gate) answer(from transport.Identity, q seeds.Question) catalog.Answer 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a.Lookup = s.lookup
+	a.Started = s.started
 	if a.Catalog != nil {
 		// The bootstrap is over. Forget the promise, or a later recovery would wait for the proposer's address.
 		s.promise = catalog.Promise{}
@@ -195,6 +226,9 @@ func (g *Gate) watchSeeds() {
 		checked  time.Time // when the seeds were last checked for unknown processes
 		electing bool      // a group could not commit at the previous check
 	)
+	if loss := g.cfg.Identity.State().Loss; loss.Lasted > 0 {
+		current = &series{decider: catalog.ResumeDecider(loss)}
+	}
 	for g.ctx.Err() == nil {
 		began := time.Now()
 		interval := min(pollRetries*g.cfg.RetryInterval, maxRoundInterval)
@@ -205,7 +239,7 @@ func (g *Gate) watchSeeds() {
 		electing = c != nil && !c.CanCommitAll(reports)
 		unavailable := !c.HasQuorum(reports) || electing && wasElecting
 		mayRetire := current != nil && current.decider.Pending()
-		needed := unavailable || mayRetire || g.hasForeignPeer()
+		needed := unavailable || mayRetire || g.hasForeignPeer() || g.cfg.Seeds.Problem() != nil
 		if !needed {
 			current = nil
 			g.setFindings(catalog.Round{}, "", nil)
@@ -231,6 +265,8 @@ type series struct {
 	began    time.Time // zero before the first round
 	logged   string    // the outage that was last logged, without its progress
 	loggedAt time.Time
+
+	downSince time.Time // the end of the first of the latest rounds that found the cluster down, or zero
 }
 
 // makeRound makes the next round of s, and acts on it.
@@ -252,6 +288,8 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 	if g.ctx.Err() != nil {
 		return round
 	}
+	g.recordStartCheck(s, round)
+	g.storeLoss(s.decider.Loss())
 	var problem error
 	if self.Catalog == nil && decision.Join == nil {
 		g.cfg.Seeds.expirePromise(round.Began)
@@ -273,6 +311,35 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 		g.cfg.Logger.Warn("the cluster cannot grant locks", "cause", outage)
 	}
 	return round
+}
+
+// recordStartCheck records the result of catalog.Round.CheckStart for the latest round of s.
+func (g *Gate) recordStartCheck(s *series, round catalog.Round) {
+	check := round.CheckStart(g.previousAddress, protocol.ShowsStopped)
+	g.cfg.Seeds.setProblem(check.SeedsErr)
+	switch {
+	case check.DownAfter == 0:
+		s.downSince = time.Time{}
+	case s.downSince.IsZero():
+		s.downSince = round.Ended
+	case round.Ended.Sub(s.downSince) >= check.DownAfter:
+		g.foundDown.Store(true)
+	}
+}
+
+// FoundDown reports whether the rounds have ever shown that the process may start without a quorum.
+func (g *Gate) FoundDown() bool { return g.foundDown.Load() }
+
+// storeLoss stores loss if it has changed. If that fails, the next round tries again.
+func (g *Gate) storeLoss(loss catalog.Loss) {
+	stored := g.cfg.Identity.State().Loss
+	if loss.Lasted == stored.Lasted && maps.Equal(loss.Processes, stored.Processes) {
+		return
+	}
+	_ = g.cfg.Identity.Update(func(s *datadir.State) bool {
+		s.Loss = loss
+		return true
+	})
 }
 
 // bootstrap starts a cluster if round allows it and every process then promises. It passes the catalog to

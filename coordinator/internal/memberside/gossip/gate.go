@@ -69,6 +69,9 @@ type Gate struct {
 
 	failure atomic.Pointer[transport.RejectedError] // set by Fail
 
+	previousAddress string      // this node's in the catalog with which the Gate began, or ""
+	foundDown       atomic.Bool // see FoundDown
+
 	mu        sync.RWMutex
 	self      catalog.Report
 	peers     map[catalog.NodeID]*peer
@@ -93,6 +96,8 @@ type applicant struct {
 func New(cfg Config, self catalog.Report) *Gate {
 	g := &Gate{cfg: cfg, node: cfg.Identity.State().Node, self: self, peers: map[catalog.NodeID]*peer{}}
 	g.hadQuorum = time.Now()
+	listed, _ := cfg.Identity.State().Catalog.Member(g.node)
+	g.previousAddress = listed.Address
 	g.applicants = map[catalog.NodeID]applicant{}
 	for _, seed := range cfg.Seeds.names {
 		g.found.unanswered = append(g.found.unanswered, protocol.Peer{Address: seed})

@@ -106,8 +106,8 @@ func (g *Gate) Publish(self catalog.Report) {
 	changed := !reflect.DeepEqual(g.self, self)
 	g.self = self
 	if s := g.cfg.Identity.State(); !g.published && s.Admitted() && g.cfg.Endpoint != nil {
-		if m, _ := s.Catalog.Member(g.node); m.Address != g.cfg.Address.String() {
-			g.wg.Go(func() { g.checkPreviousAddress(m.Address) })
+		if g.previousAddress != g.cfg.Address.String() {
+			g.wg.Go(func() { g.checkPreviousAddress(g.previousAddress) })
 		}
 	}
 	if !g.published && len(g.cfg.Seeds.names) > 0 {

@@ -362,6 +362,9 @@ func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) 
 	return h.current.Load().Holders(group, claims)
 }
 
+// SetStarted implements protocol.Host.
+func (h *Host) SetStarted() { h.seeds.SetStarted() }
+
 // BeginHandover implements protocol.Host.
 func (h *Host) BeginHandover() {
 	h.stopping.Store(true)
@@ -392,7 +395,11 @@ func (h *Host) WaitHandover(ctx context.Context) error {
 		reports := in.gate.Reports()
 		in.gate.AddApplicants(reports, func(node catalog.NodeID) bool { return reports[node].Store == "" })
 		problem := c.HandoverProblem(h.cfg.Node, reports)
-		if stopped := in.loops.ctx.Err() != nil; stopped || problem == "" {
+		// A lost cluster cannot replace this node. If the node stayed until it was killed, its address
+		// could be silent just when the others are due to retire. It does stay for the first checkpoint
+		// of the loss, by which the others have begun their minute; see catalog.Round.continuesLoss.
+		lost := in.id.State().Loss.Lasted > 0 && !c.HasQuorum(reports)
+		if stopped := in.loops.ctx.Err() != nil; stopped || lost || problem == "" {
 			break
 		}
 		if problem != logged && time.Since(began) >= handoverLogDelay {

@@ -298,6 +298,8 @@ func (in *incarnation) health() protocol.Health {
 	health.Spare = err == nil && in.id.State().Catalog.IsSpare(in.cfg.Node)
 	health.Admitted = err == nil && !health.Spare
 	health.Outage = in.gate.Outage()
+	health.SeedsErr = in.host.seeds.Problem()
+	health.FoundDown = in.gate.FoundDown()
 	health.StoresReplaced = in.host.storesReplaced.Load()
 	health.StorageErr = in.host.storage.Err()
 	if health.StorageErr != nil {

@@ -90,10 +90,9 @@ func (r *raftHandle) set(node *raftnode.Node) {
 	close(r.started)
 }
 
-// sinceBootstrap returns how long Raft has run in this process. It limits catalog.Times.Waited, so it must
+// sinceBootstrap returns how long Raft has run in this process. It counts towards catalog.Times.Waited, so it must
 // not exceed the time since a recovered cluster stopped renewing leases. It does not: the bootstrap ends only
-// after every listed member has left that cluster, and Raft starts only after the bootstrap. A restart resets
-// the time, which only lengthens the wait.
+// after every listed member has left that cluster, and Raft starts only after the bootstrap.
 func (r *raftHandle) sinceBootstrap() time.Duration {
 	if r.node() == nil {
 		return 0

@@ -31,6 +31,14 @@ type administrator struct {
 	server   *atomic.Pointer[relay.Server] // nil until the replicas start
 
 	timers catalog.Timers // used only by plan
+
+	checkpoint atomic.Pointer[waitCheckpoint] // nil until the first call of plan
+}
+
+// A waitCheckpoint is a value of catalog.Catalog.Waited, and the time at which this process first saw it.
+type waitCheckpoint struct {
+	waited time.Duration
+	seen   time.Duration // see raftHandle.sinceBootstrap
 }
 
 // Membership implements protocol.Host.
@@ -45,7 +53,7 @@ func (a *administrator) Membership() catalog.Status {
 // status is like c.Status, which calls every member without a report unreachable. It gives the
 // actual reason if there is another.
 func (a *administrator) status(c *catalog.Catalog, reports catalog.Reports) catalog.Status {
-	s := c.Status(a.gate.AddSpares(c, reports), a.waited())
+	s := c.Status(a.gate.AddSpares(c, reports), a.waited(c))
 	s.Warnings = append(s.Warnings, a.raiser.warnings(c)...)
 	s.Warnings = append(s.Warnings, a.gate.Warnings()...)
 	s.Outage = a.gate.Outage()
@@ -174,7 +182,10 @@ func (a *administrator) commit(ctx context.Context, next *catalog.Catalog) error
 func (a *administrator) plan(ctx context.Context) (retry bool) {
 	c := a.catalogs.latest()
 	reports := a.planningReports(c, a.gate.Reports())
-	times := catalog.Times{Waited: a.waited(), Unix: time.Now().Unix()}
+	if last := a.checkpoint.Load(); last == nil || last.waited != c.Waited {
+		a.checkpoint.Store(&waitCheckpoint{waited: c.Waited, seen: a.raft.sinceBootstrap()})
+	}
+	times := catalog.Times{Waited: a.waited(c), Unix: time.Now().Unix()}
 	times.Held, retry = a.timers.Observe(c, reports, a.raft.sinceBootstrap())
 	// Only a leader reports a term.
 	if r, _ := a.raft.node().Report(catalog.StorageGroup); r.Term == 0 {
@@ -198,11 +209,16 @@ func (a *administrator) plan(ctx context.Context) (retry bool) {
 	return true
 }
 
-// waited returns the value of catalog.Times.Waited.
-func (a *administrator) waited() time.Duration {
+// waited returns the value of catalog.Times.Waited: the progress that c records, and the time since this
+// process has seen it. The progress was measured before it was committed, so no time counts twice.
+func (a *administrator) waited(c *catalog.Catalog) time.Duration {
+	waited := c.Waited
+	if last := a.checkpoint.Load(); last != nil && last.waited == c.Waited {
+		waited += a.raft.sinceBootstrap() - last.seen
+	}
 	// A process announces the yield as it asks, but yields only when its slowest question has been answered.
 	sinceYield := a.gate.SinceYieldHeard() - seeds.Timeout
-	return max(0, min(a.raft.sinceBootstrap(), sinceYield))
+	return max(0, min(waited, sinceYield))
 }
 
 // planningReports adds the spares and the members whose stores have failed to reports, which it returns.

@@ -77,9 +77,30 @@ func (in *incarnation) serveRelay(request *transport.Request) {
 	} else if in.id.State().Catalog == nil && errors.Is(in.gate.BootstrapProblem(), catalog.ErrIncomplete) {
 		err = protocol.OutageError(fmt.Sprint("no process has the data of a cluster; ", in.gate.BootstrapProblem()))
 	}
+	if err == nil && request.Peer.Node == 0 && !request.Peer.Admin {
+		err = in.checkAcceptedByPeers()
+	}
 	if err != nil || in.raft.node() == nil || in.loops.ctx.Err() != nil {
 		relay.Refuse(request, cmp.Or(in.host.storage.Err(), err, errNotRunning))
 		return
 	}
 	in.relay.Load().Serve(request)
+}
+
+// checkAcceptedByPeers returns an error if rejected handshakes keep this member from a quorum that
+// may be working. The member then serves only admins. Otherwise:
+//
+//  1. A release gives both members and clients the wrong CA. The members' rollout stops at the first.
+//  2. The new clients can connect to that member, and so count as started.
+//  3. Their rollout replaces every client that could still take locks.
+func (in *incarnation) checkAcceptedByPeers() error {
+	if in.gate.FoundDown() || in.id.State().Catalog.HasQuorum(in.gate.Reports()) {
+		return nil
+	}
+	for _, p := range in.gate.Peers() {
+		if protocol.RejectsWorkingPeer(p.Err) {
+			return fmt.Errorf("the member cannot join the others: %w", p.Err)
+		}
+	}
+	return nil
 }

@@ -86,7 +86,7 @@ func (d *deployment) create(n int, changes ...func(*member.Config)) (pods []*har
 func (d *deployment) add(n int) {
 	d.t.Helper()
 	for _, pod := range d.create(n) {
-		d.eventually(2*startedLimit, pod.Coordinator().Started)
+		d.eventually(stalledStart, pod.Coordinator().Started)
 	}
 }
 

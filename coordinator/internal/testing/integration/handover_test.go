@@ -103,7 +103,7 @@ func TestHandover_UndialableSpareStopsRollout(t *testing.T) {
 					address = d.pods[2].Address()
 				}
 				spare := d.create(1, func(cfg *member.Config) { cfg.Advertise = address })[0].Coordinator()
-				time.Sleep(2 * startedLimit)
+				time.Sleep(stalledStart)
 				require.ErrorContains(t, spare.Started(), "cannot dial this process at "+address)
 
 				d.terminate(1)
@@ -131,7 +131,7 @@ func TestHandover_RepairOffStopsRollout(t *testing.T) {
 			d.terminate(1)
 			d.terminating.Wait()
 			spare := d.create(1)[0].Coordinator()
-			time.Sleep(2 * startedLimit)
+			time.Sleep(stalledStart)
 			require.ErrorContains(t, spare.Started(), "automatic repair is off")
 
 			require.NoError(t, admin.RemoveMember(harness.Context(t), client, old))

@@ -17,9 +17,6 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// startedLimit is how long Started waits for a quorum.
-const startedLimit = time.Minute
-
 func TestReady_WaitsForReplacement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3, harness.DefaultTimeouts)
@@ -38,41 +35,12 @@ func TestReady_WaitsForReplacement(t *testing.T) {
 		require.NoError(t, third.WaitReady(harness.Context(t)), "it can take locks")
 		require.ErrorIs(t, third.Ready(), coordinator.ErrUnavailable)
 		require.ErrorContains(t, third.Ready(), "become voters")
-		time.Sleep(startedLimit + time.Second)
+		time.Sleep(stalledStart)
 		require.ErrorContains(t, third.Started(), "become voters", "there is no time limit with a quorum")
 		blockStep("")
 		testutil.Poll(t, "the replacement", func() bool { return third.Ready() == nil })
 		require.NoError(t, third.Started())
 	})
-}
-
-// A rollout must be able to deploy a fix during an outage.
-func TestStarted_WithoutQuorum(t *testing.T) {
-	for name, wipe := range map[string]bool{"with a store": false, "without a store": true} {
-		runInBubble(t, name, func(t *testing.T) {
-			c := harness.New(t, 5, harness.DefaultTimeouts, harness.Layout(2, 5))
-			old := c.Node(1).Coordinator()
-			c.WaitFor(t, func() bool { return old.Started() == nil })
-			for _, n := range c.Nodes()[1:] {
-				n.Kill()
-			}
-			if wipe {
-				c.Node(2).Wipe()
-			}
-			updated := c.Node(2).Start()
-			client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Seeds = []string{c.Node(3).Address()} }).Coordinator()
-
-			time.Sleep(startedLimit - time.Second)
-			require.Error(t, updated.Started())
-			require.ErrorIs(t, client.Started(), coordinator.ErrUnavailable)
-			require.NoError(t, old.Started(), "an outage removes no process from its service")
-
-			time.Sleep(5 * member.DefaultElectionTimeout)
-			require.NoError(t, updated.Started())
-			require.NoError(t, client.Started())
-			require.Error(t, updated.Ready())
-		})
-	}
 }
 
 func TestLive_AfterStorageFailure(t *testing.T) {

@@ -299,6 +299,9 @@ func (h *Host) Resign(context.Context) {}
 // Disconnect implements protocol.Host.
 func (h *Host) Disconnect() {}
 
+// SetStarted implements protocol.Host.
+func (h *Host) SetStarted() {}
+
 // BeginHandover implements protocol.Host.
 func (h *Host) BeginHandover() {}
 

@@ -1,0 +1,161 @@
+package catalog
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// This file decides what a round says about a process that a rollout is waiting for. If the cluster
+// works, the process must also meet the conditions in ready.go. If the cluster is down, it cannot,
+// and yet the rollout must go on, because it may carry the fix. A timer cannot tell those apart:
+//
+//  1. A release misspells the seed, or has the wrong CA. Its first process finds no quorum.
+//  2. The timer ends, and the rollout stops a member, which has no successor.
+//  3. After the second member, the cluster that the process could not find is really down.
+//
+// So a process starts without a quorum only on evidence that the others have none either.
+
+// The numbers of election timeouts for which the rounds must agree that a cluster is down.
+const (
+	// absentElections applies if a group lacks a majority. It outlasts a bootstrap and the prompt
+	// restart of a member.
+	absentElections = 5
+	// stalledElections applies if a majority answers and does not commit. It must outlast any
+	// election. Otherwise a rollout kills the leader, its successor takes the election for an
+	// outage, and the rollout kills a second voter before the first has been replaced.
+	stalledElections = 30
+)
+
+// A StartCheck is the result of Round.CheckStart.
+type StartCheck struct {
+	// SeedsErr says what is wrong with the seeds of the process. Unless it is nil, a quorum does
+	// not suffice for the process to start.
+	SeedsErr error
+	// DownAfter is positive if the cluster is down, for a reason outside the process. The process
+	// starts once all its rounds have found that for this long.
+	DownAfter time.Duration
+}
+
+// CheckStart judges the node that has made r. previous is its address before it restarted as a
+// member, or "". stopped reports whether an error in r.Errors shows that no voter works there.
+func (r Round) CheckStart(previous string, stopped func(error) bool) StartCheck {
+	self := r.Answers[0]
+	check := StartCheck{SeedsErr: r.checkSeeds(previous)}
+
+	// A process that has reached itself at its seeds has a valid certificate, and can be found.
+	reached := count(r.Lookup.Addresses, r.leadsToAsker)
+	// A StatefulSet with the policy OrderedReady creates its second pod only when the first has
+	// started, so the seeds cannot lead to any other yet. The same seeds could hide a running cluster
+	// only from a process that has no catalog, and only a rollout on ephemeral storage creates those.
+	isFirst := reached == len(r.Lookup.Addresses) && (self.Remembered() != nil || !self.Report.Ephemeral)
+	if reached == 0 || check.SeedsErr != nil && !isFirst {
+		return check
+	}
+
+	// A timeout or a rejected handshake may be the fault of this process, and hide a voter.
+	silent := r.Silent()
+	unexplained := count(r.listed().Addresses, func(address string) bool {
+		return slices.Contains(silent, address) && !stopped(r.Errors[address])
+	})
+	clusters := r.clusters()
+	voters := min(self.Config.Size, cmp.Or(self.Config.Replicas, MaxReplicas))
+	if len(clusters) == 0 && unexplained >= Quorum(voters) {
+		return check
+	}
+	elections := absentElections
+	for _, c := range clusters {
+		after, down := r.isDown(c, unexplained)
+		if !down {
+			return check
+		}
+		elections = max(elections, after)
+	}
+	check.DownAfter = time.Duration(elections) * self.Report.ElectionTimeout
+	return check
+}
+
+// leadsToAsker reports whether the node that has made r has answered at address.
+func (r Round) leadsToAsker(address string) bool {
+	return r.any(func(a Answer) bool { return a.At == address && a.Node == r.Answers[0].Node })
+}
+
+// unlistedAdvice ends the errors that a Service causes if it lists only the pods that are ready.
+const unlistedAdvice = "if this lasts for more than a minute, check Seeds, " +
+	"and in Kubernetes set publishNotReadyAddresses: true in the headless Service"
+
+// checkSeeds returns an error unless the seeds of the asker lead to itself and to the others.
+//
+// That matters even with a quorum. A member that restarts with its store finds its peers through
+// the catalog, so a misspelled seed would show only when all addresses change at once. And seeds
+// that omit a process until it has started are unsafe:
+//
+//  1. The machines of two members are cut off. Their pods count as unready, and leave the seeds.
+//  2. The third member and two new pods make complete rounds, and recover the cluster.
+//  3. The first two still have a quorum, so both clusters grant the same keys.
+func (r Round) checkSeeds(previous string) error {
+	self := r.Answers[0]
+	for _, seed := range sortedSet(r.Lookup.Unresolved) {
+		// If a process that has started has the same failure, this release has not caused it. The
+		// name server is down, or the seed is the name of one process that is.
+		shared := r.any(func(a Answer) bool { return a.Started && slices.Contains(a.Lookup.Unresolved, seed) })
+		if !shared {
+			return fmt.Errorf("cannot resolve the seed %s: %s", seed, unlistedAdvice)
+		}
+	}
+	if len(r.Lookup.Unresolved) > 0 {
+		return nil // the addresses are incomplete, and show nothing
+	}
+
+	// The previous address counts, so that a rolling restart need not wait for a DNS cache.
+	addresses := sortedSet(r.Lookup.Addresses)
+	own := count(addresses, func(address string) bool { return r.leadsToAsker(address) || address == previous })
+	if own == 0 {
+		return fmt.Errorf("the seeds do not lead to this process: %s", unlistedAdvice)
+	}
+	// One other process is enough to find a cluster. To show that there is none, it takes as many
+	// as a bootstrap needs. Otherwise the seeds may select only the processes of the new release.
+	needed := self.Config.Size - 1
+	if len(r.clusters()) > 0 || !self.Report.Ephemeral {
+		needed = min(needed, 1)
+	}
+	if others := len(addresses) - own; others < needed {
+		return fmt.Errorf("the seeds lead to %d of %d processes: start the others, or check Seeds and Size", 1+others, self.Config.Size)
+	}
+	return nil
+}
+
+// isDown reports whether r shows that some group of c cannot commit, and for how many election
+// timeouts that must last. unexplained is the number of silent addresses that may hide a voter.
+func (r Round) isDown(c *Catalog, unexplained int) (elections int, down bool) {
+	reports := Reports{}
+	var connected []StoreID
+	for _, a := range r.Answers {
+		if !a.in(c) || a.Report.Failed {
+			continue
+		}
+		reports[a.Node] = a.Report
+		connected = append(connected, a.Report.Connected...)
+		// The settings of a process that has started are known to work. If it has lost a voter too,
+		// as when a machine dies, the asker is not the cause.
+		if a.Started {
+			unexplained = 0
+		}
+	}
+	answers := func(voter Replica) bool { return reports[voter.ID.Node()].Store == voter.Store }
+	answersOthers := func(voter Replica) bool { return !answers(voter) && slices.Contains(connected, voter.Store) }
+	stalled := false
+	for i, g := range c.Groups {
+		voters := g.voters()
+		answering := count(voters, answers)
+		hidden := min(count(voters, answersOthers)+unexplained, len(voters)-answering)
+		// A leader outweighs the count, because Raft's membership can be ahead of the catalog.
+		hasLeader := reports.leader(groupID(i), g).ID != 0
+		if answering+hidden < Quorum(len(voters)) && !hasLeader {
+			return absentElections, true
+		}
+		stalled = stalled || hidden == 0 && !c.canCommit(groupID(i), reports)
+	}
+	return stalledElections, stalled
+}

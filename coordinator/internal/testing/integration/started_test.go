@@ -1,0 +1,152 @@
+package integration
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/transport/certs"
+)
+
+const (
+	// promptStart is the time within which a process starts if its cluster is down.
+	promptStart = 10 * time.Second
+	// stalledStart is how long a test waits to see that a process does not start.
+	stalledStart = 2 * time.Minute
+)
+
+// newMemberTLS returns the certificates of a member and a client from a new CA.
+func newMemberTLS(t *testing.T) (ofMember, ofClient transport.TLS) {
+	dir := t.TempDir()
+	_, err := certs.Ensure(dir, certs.Request{Cluster: "locktest", Member: true, Clients: []string{"app"}})
+	require.NoError(t, err)
+	return certs.Files(dir, transport.Identity{Member: true}), certs.Files(dir, transport.Identity{Client: "app"})
+}
+
+func TestStarted_MistakeStopsRollout(t *testing.T) {
+	testutil.Integration(t)
+	for mistake, cause := range map[string]string{"seed": "typo:7400", "CA": "unknown authority"} {
+		for name, storage := range map[string]member.Storage{"ephemeral": member.Ephemeral, "persistent": member.Persistent} {
+			runInBubble(t, mistake+"/"+name, func(t *testing.T) {
+				d := newDeployment(t)
+				d.Network.SetLookup(func(ctx context.Context, from, host string) ([]string, error) {
+					if host == "typo" {
+						return nil, dnsFailures["nxdomain"].err
+					}
+					return d.lookup(ctx, from, host)
+				})
+				var log testutil.Buffer
+				seed := serviceSeed
+				memberTLS, clientTLS := newMemberTLS(t)
+				release := func(cfg *member.Config) {
+					cfg.Storage = storage
+					cfg.Seeds = []string{seed}
+					cfg.TLS = memberTLS
+				}
+				d.create(3, release)
+				d.requireSettled(3, gracePeriod)
+
+				if mistake == "seed" {
+					seed = "typo:7400"
+				} else {
+					memberTLS, clientTLS = newMemberTLS(t)
+				}
+				requireUndisturbed(t, d.pods[0].Coordinator(), func() {
+					updated := d.pods[2]
+					if storage == member.Ephemeral {
+						updated = d.create(3, release, logTo(&log))[0] // they must not vouch for each other
+					} else {
+						updated.Restart(release, logTo(&log))
+					}
+					time.Sleep(time.Second)
+					client := d.AddClientAs("app", func(cfg *coordinator.ClientConfig) {
+						cfg.Seeds = []string{seed}
+						cfg.TLS = clientTLS
+						cfg.TTL = coordinator.DefaultTTL
+					})
+					time.Sleep(stalledStart)
+					require.ErrorContains(t, updated.Coordinator().Started(), cause)
+					require.Regexp(t, "waiting for the cluster.*"+cause, log.String())
+					require.ErrorContains(t, client.Coordinator().Started(), cause)
+				})
+			})
+		}
+	}
+}
+
+func TestStarted_ServiceOmitsUnreadyPods(t *testing.T) {
+	for name, running := range map[string]int{"first deployment": 0, "running cluster": 3} {
+		runInBubble(t, name, func(t *testing.T) {
+			d := newDeployment(t)
+			d.add(running)
+			pod := d.AddNode().Coordinator()
+			time.Sleep(stalledStart)
+			require.ErrorContains(t, pod.Started(), "publishNotReadyAddresses")
+		})
+	}
+}
+
+// A rollout must be able to deploy a fix during an outage.
+func TestStarted_WithoutQuorum(t *testing.T) {
+	for name, wipe := range map[string]bool{"with a store": false, "without a store": true} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := harness.New(t, 5, harness.DefaultTimeouts, harness.Layout(2, 5))
+			old := c.Node(1).Coordinator()
+			c.WaitFor(t, func() bool { return old.Started() == nil })
+			for _, n := range c.Nodes()[1:] {
+				n.Kill()
+			}
+			if wipe {
+				c.Node(2).Wipe()
+			}
+			updated := c.Node(2).Start()
+			client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Seeds = []string{c.Node(3).Address()} }).Coordinator()
+			require.Error(t, updated.Started())
+			require.ErrorIs(t, client.Started(), coordinator.ErrUnavailable)
+
+			time.Sleep(promptStart)
+			require.NoError(t, old.Started(), "an outage removes no process from its service")
+			require.NoError(t, updated.Started())
+			require.NoError(t, client.Started())
+			require.Error(t, updated.Ready())
+		})
+	}
+}
+
+// The rollout follows the settings of examples/deploy/ephemeral.
+func TestStarted_UndoOfLateCrash(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const (
+			minReady  = 30 * time.Second
+			maxOutage = 240 * time.Second
+		)
+		d := newDeployment(t)
+		d.create(3, defaultMaxTTL)
+		d.requireSettled(3, maxHealingTime)
+		// One pod runs between two crashes, so the new pods learn of the cluster and need both waits.
+		d.pods[0].Kill()
+		d.pods[1].Kill()
+		d.cacheAnswers()
+
+		undone := time.Now()
+		for _, pod := range d.create(3, defaultMaxTTL) {
+			d.eventually(dnsTTL+promptStart, pod.Coordinator().Started)
+		}
+		time.Sleep(minReady)
+		d.kill(3)
+		_, err := d.pods[0].Coordinator().Acquire(t.Context(), "key", coordinator.WithWaitTimeout(maxOutage))
+		require.NoError(t, err)
+		t.Logf("locked after %v", time.Since(undone))
+		require.Less(t, time.Since(undone), maxOutage)
+	})
+}
