@@ -24,7 +24,7 @@ import (
 //   - On ephemeral storage: DNS records that are more than a minute old, a deleted node that still runs, and
 //     disks that return after a quorum has lost them. Automatic recovery assumes that these do not occur.
 //   - Processes keep different values of Config.Size after their cluster is lost. They would not bootstrap.
-//   - On persistent storage: bad releases, crash loops and slow drains.
+//   - On persistent storage: slow drains.
 //
 // The faults could produce the histories below, but ask run.avoids first. The flag -allow lets them.
 

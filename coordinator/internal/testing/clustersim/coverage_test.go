@@ -76,6 +76,8 @@ var rarestPaths = map[string]string{
 	"isolated members checked":             "isolation",
 	"leases kept after a storage failure":  "storage-failure",
 	"other clusters superseded":            "other-cluster",
+	"misconfigured processes checked":      "misconfigured-release",
+	"exits during a wait":                  "impatient-program",
 	"overloads checked":                    "overload",
 	"floods checked":                       "flood",
 	"bursts on slow disks":                 "slow-disks-everywhere",

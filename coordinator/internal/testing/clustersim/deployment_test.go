@@ -23,12 +23,13 @@ import (
 // This file starts and stops the members and spares, as Kubernetes does behind a headless Service.
 
 const (
-	serviceHost = "peers"
-	portSuffix  = ":7400"
-	minSize     = 3
-	maxSpares   = 3
-	gracePeriod = time.Minute
-	maxDNSDelay = time.Minute // automatic recovery assumes this
+	serviceHost    = "peers"
+	misspelledHost = "pears"
+	portSuffix     = ":7400"
+	minSize        = 3
+	maxSpares      = 3
+	gracePeriod    = time.Minute
+	maxDNSDelay    = time.Minute // automatic recovery assumes this
 
 	// The kubelet restarts a container at once after its first crash, and then doubles the delay.
 	minBackoff = 10 * time.Second
@@ -43,7 +44,8 @@ type deployment struct {
 	size           int // the number of members
 	processes      int // the number of members and spares
 	strategy       strategy
-	crashesAfter   time.Duration // of new nodes; see node.crashesAfter
+	release                      // of new nodes
+	patience       time.Duration // unless 0, a process exits after waiting this long for a lock; see checkHeals
 	createAfter    time.Time     // no node is created earlier
 	scaleDownAfter time.Time     // no surplus node is terminated earlier
 	terminating    []*node       // they have got the signal; they are not in run.members
@@ -53,6 +55,17 @@ type deployment struct {
 	staleHosts atomic.Pointer[[]string] // unless nil, the answers have these instead
 	partialDNS atomic.Bool              // answers omit some of hosts
 }
+
+// A release is a version of the program and its configuration. The zero value is a good one.
+type release struct {
+	crashesAfter   time.Duration // unless 0, each process panics this long after its start
+	misspelledSeed bool
+	otherCA        *authority // unless nil, it issues the certificates
+}
+
+func (rel release) isBad() bool { return rel != release{} }
+
+func (rel release) isMisconfigured() bool { return rel.misspelledSeed || rel.otherCA != nil }
 
 // A strategy limits a rollout, relative to deployment.processes.
 type strategy struct {
@@ -105,26 +118,38 @@ var deploymentFaults = []faultKind{
 		r.beginRollout(r.pickStrategy())
 		r.strategy.slowDrain = true
 	})},
-	{"bad release", membership, losingDisks(func(r *run) {
+	{"bad release", membership, losingQuorum(func(r *run) {
 		r.crashesAfter = 1 + r.upTo(2*r.TTL)
 		r.beginRollout(r.pickStrategy())
 		r.sleep(r.upTo(maxBackoff))
 	})},
-	{"crash loop", membership, losingDisks(func(r *run) {
+	{"crash loop", membership, losingQuorum(func(r *run) {
 		r.crashesAfter = 1 + r.upTo(r.TTL)
 		for _, n := range r.members {
 			n.crashesAfter = r.crashesAfter
 		}
 		r.sleep(r.upTo(maxBackoff))
 	})},
+	{"misconfigured release", membership, (*run).releaseMistake},
+	{"impatient program", membership, losingDisks(func(r *run) {
+		r.patience = r.recoveryWait()*2/3 + r.upTo(r.recoveryWait()/3)
+		r.deleteWithForce()
+	})},
 }
 
 // losingDisks returns a fault that can cost any number of ephemeral disks.
 func losingDisks(inject func(*run)) func(*run, *node) effect {
-	return func(r *run, _ *node) effect {
+	return func(r *run, n *node) effect {
 		if !r.Ephemeral {
 			return skipped
 		}
+		return losingQuorum(inject)(r, n)
+	}
+}
+
+// losingQuorum returns a fault that can stop any number of processes.
+func losingQuorum(inject func(*run)) func(*run, *node) effect {
+	return func(r *run, _ *node) effect {
 		r.mayLoseQuorum = true
 		inject(r)
 		return affects(r.nodes()...)
@@ -133,6 +158,9 @@ func losingDisks(inject func(*run)) func(*run, *node) effect {
 
 // lookUpHost is the name server. It may be called on any goroutine.
 func (r *run) lookUpHost(_ context.Context, _, name string) (hosts []string, _ error) {
+	if name == misspelledHost {
+		return nil, errors.New("no such host")
+	}
 	if name != serviceHost {
 		return []string{name}, nil
 	}
@@ -211,6 +239,11 @@ func (r *run) orchestrate() (unfinished bool) {
 			r.terminate(n, r.strategy.volumes)
 		case n.process == nil && r.Ephemeral:
 			r.deleteNode(n)
+		case n.process == nil && n.isBad():
+			n.outdated = false
+			r.members = without(r.members, n)
+			r.freeAddress(n)
+			r.deploy(n)
 		}
 	}
 	if len(outdated) == 0 && surplus() > 0 && !time.Now().Before(r.scaleDownAfter) {
@@ -228,7 +261,14 @@ func (r *run) orchestrate() (unfinished bool) {
 
 // mayTerminate reports whether enough nodes are available without the outdated node n. If n itself is not
 // available, a Deployment also counts the other outdated ones, so that a fix can replace a broken release.
+//
+// Two kinds of node would hold up an undo for good, so the operator deletes them, as the guide says: the
+// broken pods of a StatefulSet, and pods with another CA that have replaced the cluster during an outage.
 func (r *run) mayTerminate(n *node) bool {
+	undoing := n.isBad() && !r.isBad()
+	if undoing && (!r.Ephemeral || n.otherCA != nil && (r.mayLoseQuorum || !r.singleFault)) {
+		return true
+	}
 	hasStarted := func(n *node) bool { return n.running() && n.process.Coordinator.Started() == nil }
 	broken := r.Ephemeral && !hasStarted(n)
 	available := filter(without(r.members, n), func(other *node) bool { return hasStarted(other) || broken && other.outdated })
@@ -252,13 +292,13 @@ func (r *run) runCrashLoop(n *node) {
 
 // undoRelease replaces the nodes of a bad release, and keeps those that it has not replaced yet.
 func (r *run) undoRelease() {
-	if r.crashesAfter == 0 {
+	if !r.isBad() {
 		return
 	}
-	r.crashesAfter = 0
+	r.release = release{}
 	r.beginRollout(r.pickStrategy())
 	for _, n := range r.members {
-		n.outdated = n.crashesAfter > 0
+		n.outdated = n.isBad()
 	}
 }
 
@@ -270,7 +310,7 @@ func (r *run) deploy(n *node) {
 		r.freed = without(r.freed, n.address)
 		r.network.Rejoin(n.address)
 	}
-	n.crashesAfter = r.crashesAfter
+	n.release = r.release
 	r.logf("  start %v at %s", n, n.address)
 	r.members = append(r.members, n)
 	r.resetLinks(n)
@@ -453,6 +493,24 @@ func (r *run) rollOut(*node) effect {
 		r.mayLoseQuorum = true
 	}
 	return affects(slices.Clone(r.members)...)
+}
+
+// releaseMistake rolls out a misspelled seed or another CA. The rollout must stop by itself.
+func (r *run) releaseMistake(n *node) effect {
+	if r.TLS && r.rng.IntN(2) == 0 {
+		r.otherCA = r.newAuthority()
+	} else {
+		r.misspelledSeed = true
+	}
+	r.logf("  misspelled seed: %t, other CA: %t", r.misspelledSeed, r.otherCA != nil)
+	before := r.rollOut(n).affected
+	r.sleep(gracePeriod + r.upTo(gracePeriod))
+	return effect{affected: slices.Concat(before, r.members), checkReaction: func() {
+		for _, n := range filter(r.members, (*node).isMisconfigured) {
+			require.Error(r.t, n.process.Coordinator.Started(), "%v is misconfigured", n)
+			r.reached.add("misconfigured processes checked", 1)
+		}
+	}}
 }
 
 func (r *run) pickStrategy() strategy {

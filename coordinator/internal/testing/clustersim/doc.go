@@ -16,8 +16,9 @@
 // deployment_test.go. A process that starts with an empty directory has a new node ID, often at an old address.
 //
 // A deleted node loses its ephemeral disk, whether or not a quorum needs it. Releases can panic after each
-// start, with the kubelet's backoff, until they are undone. Work can outlast the grace period, nodes are
-// deleted with force or all at once, and DNS can be a minute late.
+// start, with the kubelet's backoff, or have a misspelled seed or another CA, until they are undone. Programs
+// can exit while they wait for a lock. Work can outlast the grace period, nodes are deleted with force or all
+// at once, and DNS can be a minute late.
 //
 // The run is a series of rounds. In a round, every process runs the workers of
 // package history and a canary, which is one lease and one waiting call. A round also starts:
@@ -31,6 +32,7 @@
 //
 //   - on ephemeral storage, locks return without a command, within plan.healingTimeout of the last rollout's end;
 //   - no process retired by itself on persistent storage, or while a majority of a cluster was running;
+//   - if the only fault was a misconfigured release, none of its processes started;
 //   - every rollout finishes, the cluster then has its size, and all other processes are its spares;
 //   - if there was only one fault, Shutdown did not return while a quorum needed the member's store;
 //   - every membership change finishes, every member catches up and becomes ready, and every

@@ -232,7 +232,7 @@ type faultyConn struct {
 func (f *faultyClient) dial(ctx context.Context, address string, group statemachine.GroupID, admin bool) *faultyConn {
 	const maxEvents = 16 // a step causes fewer
 	self := transport.Identity{Cluster: clusterName, Client: cmp.Or(f.name, faultyName), Admin: admin}
-	tls := f.r.tlsFor(self, func() time.Time { return time.Time{} })
+	tls := f.r.authority.tlsFor(self, func() time.Time { return time.Time{} })
 	endpoint, err := transport.New(ctx, transport.Config{Identity: self, TLS: tls, Network: f.r.network.Host(faultyName)})
 	if err != nil {
 		return nil // ctx is done

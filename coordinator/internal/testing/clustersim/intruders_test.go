@@ -108,7 +108,7 @@ func (r *run) forgeMessages(n *node) effect {
 	const unknownNode = maxNodeID + 1
 	check := r.expectSameDirectories()
 	self := transport.Identity{Cluster: clusterName, Node: unknownNode}
-	tls := r.tlsFor(self, func() time.Time { return time.Time{} })
+	tls := r.authority.tlsFor(self, func() time.Time { return time.Time{} })
 	fromUnknown, err := transport.New(r.ctx, transport.Config{Identity: self, TLS: tls, Version: protocol.Version, Network: r.network.Host("forger")})
 	require.NoError(r.t, err)
 	defer fromUnknown.Close()

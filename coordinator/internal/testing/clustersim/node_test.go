@@ -1,6 +1,7 @@
 package clustersim
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -40,9 +41,9 @@ type node struct {
 	keepsVolume bool // it restarts after its termination
 	deleted     bool
 
-	crashesAfter time.Duration // each process panics this long after its start; 0 in a good release
-	backoff      time.Duration // between the next panic and the restart
-	restartAt    time.Time     // after the last panic
+	release
+	backoff   time.Duration // between the next panic and the restart
+	restartAt time.Time     // after the last panic
 }
 
 func (n *node) running() bool { return n.process != nil && !n.Faults().Paused }
@@ -156,10 +157,13 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	expires := func() time.Time { return n.Faults().CertificateExpires }
 	logger := slog.New(slog.NewTextHandler(nodeLog{r, n}, nil))
 	seeds := []string{serviceHost + portSuffix}
+	if n.misspelledSeed {
+		seeds = []string{misspelledHost + portSuffix}
+	}
 	var err error
 	if n.client {
 		cfg := coordinator.ClientConfig{Cluster: clusterName, Name: n.address, Seeds: seeds, TTL: r.TTL, Logger: logger}
-		cfg.TLS = r.tlsFor(transport.Identity{Cluster: clusterName, Client: n.address, Admin: true}, expires)
+		cfg.TLS = r.authority.tlsFor(transport.Identity{Cluster: clusterName, Client: n.address, Admin: true}, expires)
 		err = p.Connect(cfg)
 	} else {
 		cfg := member.Config{
@@ -178,7 +182,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		for _, change := range changes {
 			change(&cfg)
 		}
-		cfg.TLS = r.tlsFor(transport.Identity{Cluster: cfg.Cluster, Node: uint64(n.id)}, expires)
+		cfg.TLS = cmp.Or(n.otherCA, r.authority).tlsFor(transport.Identity{Cluster: cfg.Cluster, Node: uint64(n.id)}, expires)
 		p.maxCloseDuration = cfg.MaxCloseDuration()
 		err = p.Open(n.id, cfg)
 	}

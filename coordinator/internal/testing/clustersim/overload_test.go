@@ -83,7 +83,7 @@ func (r *run) flood(*node) effect {
 	bytesPerSecond := int(bytesPerElection / r.ElectionTimeout.Seconds())
 	ctx, cancel := context.WithTimeout(r.ctx, r.TTL)
 	self := transport.Identity{Cluster: clusterName, Client: "flood"}
-	tls := r.tlsFor(self, func() time.Time { return time.Time{} })
+	tls := r.authority.tlsFor(self, func() time.Time { return time.Time{} })
 	endpoint, err := transport.New(ctx, transport.Config{Identity: self, TLS: tls, Network: r.network.Host(self.Client)})
 	require.NoError(r.t, err)
 	for _, n := range r.members {

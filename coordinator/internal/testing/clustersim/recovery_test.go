@@ -119,20 +119,42 @@ func (r *run) checkHeals() {
 	}
 	start := time.Now()
 	c := r.admin.process.Coordinator
-	r.within(r.healingTimeout(), "grant locks again without a command", func(ctx context.Context) error {
+	timeout := r.healingTimeout()
+	if r.patience > 0 {
+		timeout *= 2 // each restart costs an election, and the progress since the last checkpoint
+	}
+	r.within(timeout, "grant locks again without a command", func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, cmp.Or(r.patience, timeout))
+		defer cancel()
 		set, err := c.AcquireAll(ctx, history.KeyPerGroup("healed", r.Groups))
+		if r.patience > 0 && ctx.Err() != nil {
+			r.restartImpatient()
+		}
 		if err != nil {
 			return err
 		}
 		return set.Release(ctx)
 	})
-	r.slowestHealing = max(r.slowestHealing, time.Since(start))
+	if r.patience == 0 {
+		r.slowestHealing = max(r.slowestHealing, time.Since(start))
+	}
+	r.patience = 0
 	if r.cluster != 0 && r.cluster != c.Status().ClusterID && !r.needsRecovery {
 		require.True(r.t, mayRecover, "one fault has ended the cluster")
 		r.reached.add(automaticRecoveries, 1)
 		// The processes may have started the cluster before they were reconfigured.
 		r.eventually("resize the new cluster", func(ctx context.Context) error { return admin.Resize(ctx, c, r.size) })
 	}
+}
+
+// restartImpatient restarts all members and spares, whose programs have given up waiting for a lock.
+func (r *run) restartImpatient() {
+	r.logf("  all processes exit while they wait")
+	r.crashTogether(r.members, afterKill)
+	for _, n := range r.members {
+		r.start(n)
+	}
+	r.reached.add("exits during a wait", 1)
 }
 
 // nodeLog receives the log records of a node, one in each call of Write.

@@ -50,9 +50,9 @@ func (a *authority) issue(id transport.Identity, expires time.Time) (transport.C
 }
 
 // tlsFor returns the TLS configuration of a process. It gets a new certificate whenever the result
-// of expires changes.
-func (r *run) tlsFor(id transport.Identity, expires func() time.Time) transport.TLS {
-	if r.authority == nil {
+// of expires changes. a is nil in a run without TLS.
+func (a *authority) tlsFor(id transport.Identity, expires func() time.Time) transport.TLS {
+	if a == nil {
 		return transport.Insecure
 	}
 	var current transport.Credentials
@@ -61,7 +61,7 @@ func (r *run) tlsFor(id transport.Identity, expires func() time.Time) transport.
 	source := func(context.Context) (_ transport.Credentials, err error) {
 		if wanted := expires(); current.Roots == nil || wanted != issuedFor {
 			issuedFor = wanted
-			current, err = r.authority.issue(id, wanted)
+			current, err = a.issue(id, wanted)
 		}
 		return current, err
 	}
