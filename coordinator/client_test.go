@@ -68,7 +68,7 @@ func TestConnect_TLS(t *testing.T) {
 	worker := tlstest.CertSpec{Cluster: "billing", Client: "worker"}
 	const ttl = member.DefaultMaxTTL // sockets need real time, in which the host can stall
 	cfg := member.Config{
-		Dir: t.TempDir(), Cluster: "billing", Size: 1, Seeds: seeds, Listen: seeds[0],
+		Dir: t.TempDir(), Storage: member.Persistent, Cluster: "billing", Size: 1, Seeds: seeds, Listen: seeds[0],
 		TLS: ca.Issue(t, t.TempDir(), worker),
 	}
 	_, err := member.Open(ctx, cfg)

@@ -72,6 +72,7 @@ type Cluster struct {
 
 	// Warnings lists conditions that do not affect the cluster now, but would make a later failure
 	// worse. Each is one line of text that says what to do. The wording may change.
+	// What would block a recovery appears after two to three minutes, so that a rollout causes none.
 	Warnings []string
 }
 
@@ -112,14 +113,15 @@ func (c Cluster) Lookup(name string) (coordinator.NodeID, error) {
 	return 0, catalog.ErrInvalid.Errorf("the name %q is ambiguous: use %s", name, strings.Join(matches, ", or "))
 }
 
-// MemberState is the stage of a member's life cycle. It does not reflect whether the
-// member is running.
+// MemberState is the stage of a member's life cycle. A member that is joining, replacing or
+// leaving may also be down; see Member.Problem.
 type MemberState string
 
 // The member states.
 const (
 	MemberJoining   MemberState = "joining"   // chosen from the spares, but not yet voting
-	MemberActive    MemberState = "active"    // not joining, replacing its store or leaving
+	MemberActive    MemberState = "active"    // running, and not joining, replacing its store or leaving
+	MemberDown      MemberState = "down"      // would be active, but is unreachable or does not use its store
 	MemberReplacing MemberState = "replacing" // moving to a new store; see RepairReplace
 	MemberLeaving   MemberState = "leaving"   // being removed, stopping, or being exchanged for a spare
 	MemberSpare     MemberState = "spare"     // in Cluster.Spares
@@ -194,7 +196,8 @@ type PendingStep struct {
 	Node  coordinator.NodeID // 0 for a recovery
 	Label string             // of Node, or empty for a recovery; see Cluster.Label
 	Group int                // 0 unless the step concerns one replica
-	// Action is "replace member", "remove member", "add replica", "remove replica" or "finish recovery".
+	// Action is "replace member", "remove member", "add replica", "remove replica" or
+	// "finish recovery". In generation 0, the last is called "finish starting".
 	Action string
 	// Blocked says what the step is waiting for. It is empty if the step is progressing.
 	Blocked string

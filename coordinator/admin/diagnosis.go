@@ -15,6 +15,7 @@ type Health string
 // The values of Health.
 const (
 	Healthy     Health = "healthy"
+	AtRisk      Health = "at risk"     // everything works, but Cluster.Warnings is not empty
 	Degraded    Health = "degraded"    // a member or a group has a problem, but every group has a quorum
 	Unavailable Health = "unavailable" // some or all groups grant no locks
 	Unknown     Health = "unknown"     // the description is empty, as that of DescribeLocal on a client
@@ -25,9 +26,11 @@ type Diagnosis struct {
 	Health Health
 	// Reason is the most serious problem. It is empty if the cluster is healthy.
 	Reason string
-	// NextStep and LastResort say how to regain a quorum. They are empty if no quorum is lost, or if
-	// Reason has its own advice.
-	NextStep, LastResort string
+	// Effect says what follows from Reason, and NextStep what to do. They are empty if Reason says
+	// that itself.
+	Effect, NextStep string
+	// LastResort says how to regain a quorum if NextStep is impossible. It may be empty.
+	LastResort string
 }
 
 // Diagnose returns the health of the cluster, as the dashboard shows it. If c is Stale, that is the
@@ -35,7 +38,7 @@ type Diagnosis struct {
 // has not responded, so palisadectl status counts that as Unavailable too.
 func (c Cluster) Diagnose() Diagnosis {
 	if c.Outage != "" {
-		return Diagnosis{Health: Unavailable, Reason: c.Outage}
+		return parseDiagnosis(Unavailable, c.Outage)
 	}
 	if len(c.Members) == 0 && len(c.Groups) == 0 && len(c.Pending) == 0 {
 		return Diagnosis{Health: Unknown, Reason: "the process does not know the members"}
@@ -44,30 +47,66 @@ func (c Cluster) Diagnose() Diagnosis {
 		return Diagnosis{
 			Health: Unavailable,
 			Reason: reason,
+			Effect: "those groups grant no locks, and their leases end",
 			NextStep: "if the missing members are running, repair the network or their problems; otherwise start them with their data " +
-				"directories, or on ephemeral storage let new processes recover the cluster by themselves",
+				"directories, or on ephemeral storage start new processes, and check the status again",
 			LastResort: "only if their data is lost for good, see `palisadectl help recover`; a recovery ends all leases",
 		}
 	}
 	for _, p := range c.Pending {
-		if recovering := p.Node == 0; recovering { // every other step concerns a member
-			return Diagnosis{Health: Unavailable, Reason: "recovering: " + p.Blocked}
+		if p.Node != 0 {
+			continue // only the wait of a new cluster concerns no member
+		}
+		reason := "recovering: a new cluster has replaced the previous one"
+		if c.Generation == 0 {
+			reason = "starting: the cluster is new, and cannot know whether it is the first"
+		}
+		return Diagnosis{Health: Unavailable, Reason: reason, Effect: p.Blocked, NextStep: "wait, and keep the processes running"}
+	}
+	if reason := c.replicaProblem(); reason != "" {
+		return Diagnosis{
+			Health:   Degraded,
+			Reason:   reason,
+			Effect:   c.describeTolerance(),
+			NextStep: "stop no other member; if this lasts, repair or restart the affected one, or start a spare to replace it",
 		}
 	}
+	if len(c.Warnings) > 0 {
+		return parseDiagnosis(AtRisk, c.Warnings[0])
+	}
+	return Diagnosis{Health: Healthy}
+}
+
+// parseDiagnosis splits the text of an outage or a warning.
+func parseDiagnosis(health Health, text string) Diagnosis {
+	d := catalog.ParseDiagnosis(text)
+	return Diagnosis{Health: health, Reason: d.Problem, Effect: d.Effect, NextStep: d.NextStep}
+}
+
+// replicaProblem returns the first problem of a member or a group, or "".
+func (c Cluster) replicaProblem() string {
 	for _, m := range c.Members {
 		if m.Problem != "" {
-			return Diagnosis{Health: Degraded, Reason: m.Problem}
+			return m.Problem
 		}
 	}
 	for _, g := range c.Groups {
 		if g.Running < len(g.Voters) {
-			return Diagnosis{Health: Degraded, Reason: fmt.Sprintf("group %d has %d of %d voters running", g.Group, g.Running, len(g.Voters))}
+			return fmt.Sprintf("group %d has %d of %d voters running", g.Group, g.Running, len(g.Voters))
 		}
 		if g.Leader == 0 {
-			return Diagnosis{Health: Degraded, Reason: fmt.Sprintf("group %d has no known leader", g.Group)}
+			return fmt.Sprintf("group %d has no known leader", g.Group)
 		}
 	}
-	return Diagnosis{Health: Healthy}
+	return ""
+}
+
+// describeTolerance says what the next failure would cost. Every group must have a quorum.
+func (c Cluster) describeTolerance() string {
+	if slices.ContainsFunc(c.Groups, func(g Group) bool { return g.Running == g.Quorum() }) {
+		return "every group has a quorum, but the failure of one more member can stop the locks"
+	}
+	return "every group has a quorum, and would keep it if one more member failed"
 }
 
 // quorumProblem names the groups that have no quorum and their voters that have a problem, or returns "".

@@ -11,3 +11,11 @@ func TestDiagnose_WithoutMembers(t *testing.T) {
 	require.Equal(t, Unknown, Cluster{}.Diagnose().Health)
 	require.Equal(t, Unavailable, Cluster{Outage: "no process has the data"}.Diagnose().Health)
 }
+
+func TestDiagnose_WaitOfNewCluster(t *testing.T) {
+	c := Cluster{Pending: []PendingStep{{Blocked: "locks are granted in 1s"}}}
+	require.Regexp(t, "^starting", c.Diagnose().Reason)
+	require.Equal(t, "locks are granted in 1s", c.Diagnose().Effect)
+	c.Generation = 1
+	require.Regexp(t, "^recovering", c.Diagnose().Reason)
+}

@@ -32,7 +32,8 @@ const (
 	RepairReplace RepairAction = "replace"
 	// RepairExchange replaces a member that is unreachable, has failed or does not catch up with a spare.
 	RepairExchange RepairAction = "exchange"
-	// RepairHandover replaces a member that is stopping or was removed with a spare. It is routine.
+	// RepairHandover replaces a member that is stopping, was removed or shares its zone with
+	// another. It is routine.
 	RepairHandover RepairAction = "handover"
 	// RepairReinstate keeps a member that has returned during its exchange.
 	RepairReinstate RepairAction = "reinstate"

@@ -62,6 +62,12 @@ func TestHealth_ShowsEachSource(t *testing.T) {
 		"not ready":    func(h *health) { h.readyErr = errors.New("not ready") },
 		"not live":     func(h *health) { h.liveErr = errors.New("not live") },
 		"Last resort:": func(h *health) { h.cluster.Groups[0].Running = 1 },
+		"Effect:</strong> every group has a quorum, but": func(h *health) { h.cluster.Groups[0].Running = 2 },
+		"Next step:</strong> remedy":                     func(h *health) { h.cluster.Warnings = []string{"problem; effect: cost; next step: remedy"} },
+		"The cluster is at risk": func(h *health) {
+			h.cluster.Groups[0].Leader = 1
+			h.cluster.Warnings = []string{"problem"}
+		},
 		"data is lost": func(h *health) {
 			h.cluster = admin.Cluster{}
 			h.status.Outage = "data is lost"

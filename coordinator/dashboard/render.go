@@ -14,11 +14,13 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
 // templates defines the pages "main", "key" and "find".
 var templates = template.Must(template.New("page.html").Funcs(template.FuncMap{
-	"text": quoteIfNeeded, "duration": formatSeconds, "clock": formatTime, "bytes": formatBytes, "charts": charts,
+	"parts": catalog.ParseDiagnosis,
+	"text":  quoteIfNeeded, "duration": formatSeconds, "clock": formatTime, "bytes": formatBytes, "charts": charts,
 	"hex": func(s string) string { return hex.EncodeToString([]byte(s)) },
 	"orders": func() (names []string) {
 		for _, o := range orders {

@@ -66,6 +66,7 @@ type nodeView struct {
 type diagnosisView struct {
 	Health     admin.Health `json:"health"`
 	Reason     string       `json:"reason,omitempty"`
+	Effect     string       `json:"effect,omitempty"`
 	NextStep   string       `json:"next_step,omitempty"`
 	LastResort string       `json:"last_resort,omitempty"`
 }

@@ -62,7 +62,7 @@ type Config struct {
 	Dir string
 
 	// Storage says whether Dir outlives the process, which decides what happens when most members have lost
-	// their data. It is required unless Size is 1, where the default is Persistent.
+	// their data. It is required with Seeds. Without them, the default is Persistent.
 	//
 	// With [Ephemeral], the running processes replace the cluster with an empty one by themselves, once it
 	// has been lost for a minute. That ends all leases, minimum holds and detached locks. Every new cluster,
@@ -134,10 +134,11 @@ type Config struct {
 	// stores its share of the groups. The default, 0, uses every member, up to 7.
 	Replicas int
 
-	// Zone names the failure domain of this member, such as an availability zone or a rack: up to 63
-	// letters, digits, '.', '_' or '-'. The cluster divides the members of each zone evenly among the
-	// sets that store the groups, and admin.Describe warns of the groups that the loss of one zone would
-	// stop. Zone may change at a restart. A member without one, the default, counts as a zone of its own.
+	// Zone names the failure domain of this process, such as its machine, rack or availability zone:
+	// up to 253 letters, digits, '.', '_' or '-'. The cluster divides the members of each zone evenly
+	// among the sets that store the groups. If the loss of one zone would stop a group,
+	// admin.Describe warns, and a spare in a zone with fewer members takes over. Zone may change at a
+	// restart. A member without one, the default, counts as a zone of its own.
 	Zone string
 
 	// MaxTTL is the longest that the TTL and the lock-delay of a request may be together, up to 24 hours.
@@ -305,7 +306,7 @@ func (c Config) hasSeeds() bool { return len(c.Seeds) > 0 }
 func defaultName() string {
 	host, err := hostname()
 	name, _, _ := strings.Cut(host, ".")
-	if err != nil || name == "" || catalog.CheckZone(name) != nil {
+	if err != nil || name == "" || catalog.CheckName(name) != nil {
 		return "unnamed"
 	}
 	return name
@@ -355,12 +356,12 @@ func (c Config) check(check *setting.Checker) {
 	}
 	c.checkBootstrap(check)
 	switch {
-	case c.Storage == "" && c.Size != 1 && c.hasSeeds():
+	case c.Storage == "" && c.hasSeeds():
 		check.Addf("%v is missing: set it to %q if the data directory is deleted when the process is replaced, and otherwise to %q", setting.Storage, Ephemeral, Persistent)
 	case c.Storage != "" && c.Storage != Ephemeral && c.Storage != Persistent:
 		check.Addf("%v is %.32q: must be %q or %q", setting.Storage, c.Storage, Ephemeral, Persistent)
 	}
-	if err := catalog.CheckZone(c.Name); err != nil {
+	if err := catalog.CheckName(c.Name); err != nil {
 		check.Addf("%v is %v", setting.Name, err)
 	}
 	if shortest := catalog.ReplaceElections * c.ElectionTimeout; c.ReplaceAfter < shortest {

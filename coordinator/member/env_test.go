@@ -259,6 +259,7 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"SEEDS=,":                "$SEEDS lists no address",
 			"SEEDS=|SEED=locks:7400": "$SEEDS is missing",
 			"STORAGE=":               `$STORAGE is missing.* "ephemeral" if`,
+			"STORAGE=|SIZE=1":        "$STORAGE is missing",
 			"STORAGE=disk":           `$STORAGE is "disk": must be`,
 			"STORAGE=disk|SIZE=1":    `$STORAGE is "disk": must be`,
 			"NAME=a b":               "$NAME is",
@@ -376,7 +377,7 @@ func TestOpenOrConnect_NamesUnusableDirectoryAndAddress(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer listener.Close()
-	setEnv(t, "DIR=data|CLUSTER=c|INSECURE=true|SIZE=1|SEEDS=a:1|LISTEN="+listener.Addr().String())
+	setEnv(t, "DIR=data|CLUSTER=c|INSECURE=true|STORAGE=persistent|SIZE=1|SEEDS=a:1|LISTEN="+listener.Addr().String())
 	_, err = OpenOrConnect(t.Context())
 	require.ErrorIs(t, err, transport.ErrAddressInUse)
 	require.ErrorContains(t, err, "PALISADE_LISTEN")

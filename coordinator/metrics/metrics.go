@@ -403,7 +403,7 @@ func collectMembership(info admin.Cluster, gauge func(*prometheus.Desc, float64,
 	gauge(repairEnabled, boolToFloat(!info.AutoRepair.Disabled))
 	gauge(warnings, float64(len(info.Warnings)))
 	states := map[admin.MemberState]float64{
-		admin.MemberJoining: 0, admin.MemberActive: 0, admin.MemberReplacing: 0, admin.MemberLeaving: 0,
+		admin.MemberJoining: 0, admin.MemberActive: 0, admin.MemberDown: 0, admin.MemberReplacing: 0, admin.MemberLeaving: 0,
 	}
 	for _, m := range info.Members {
 		states[m.State]++

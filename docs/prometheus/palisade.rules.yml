@@ -258,6 +258,16 @@ groups:
           summary: In {{ $labels.job }}, {{ $value }} groups will lose their quorum if another voter fails.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenosparevoters
 
+      # The delay lets a rollout end, and a spare in another zone take over.
+      - alert: PalisadeAtRisk
+        expr: max by (job) (palisade_cluster_warnings) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Cluster {{ $labels.job }} has {{ $value }} warnings; palisadectl status says what its next failure would cost.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeatrisk
+
       - alert: PalisadeMembershipChangeBlocked
         expr: min by (job) (palisade_membership_blocked_steps) > 0
         for: 15m

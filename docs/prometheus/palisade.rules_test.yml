@@ -527,6 +527,26 @@ tests:
               summary: In w, 1 groups will lose their quorum if another voter fails.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenosparevoters
 
+  - name: PalisadeAtRisk
+    interval: 1m
+    input_series: # the first warning passes, and only a knows of the second
+      - series: palisade_cluster_warnings{job="w", instance="a"}
+        values: 1x3 0x5 2x10
+      - series: palisade_cluster_warnings{job="w", instance="b"}
+        values: 0x20
+    alert_rule_test:
+      - alertname: PalisadeAtRisk
+        eval_time: 3m
+      - alertname: PalisadeAtRisk
+        eval_time: 14m
+      - alertname: PalisadeAtRisk
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: w, severity: warning}
+            exp_annotations:
+              summary: Cluster w has 2 warnings; palisadectl status says what its next failure would cost.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeatrisk
+
   - name: PalisadeMembershipChangeBlocked
     interval: 1m
     input_series: # b is partitioned

@@ -138,7 +138,7 @@ func TestNameRules(t *testing.T) {
 	node, alice := issue("node-1"), issue("ops-alice")
 	node.Mapper = transport.DNSMapper(transport.NameRules{Members: []string{"node-{name}.test"}, Admins: []string{"ops-{name}.test"}})
 	member, err := member.Open(t.Context(), member.Config{
-		Dir: t.TempDir(), Cluster: "billing", Size: 1, Seeds: []string{addr}, Listen: addr, TLS: node,
+		Dir: t.TempDir(), Storage: member.Persistent, Cluster: "billing", Size: 1, Seeds: []string{addr}, Listen: addr, TLS: node,
 	})
 	require.NoError(t, err)
 	defer member.Close()
@@ -398,7 +398,7 @@ func TestStatus_ExplainsLostQuorum(t *testing.T) {
 	healthRows(table{writer}, info)
 	statusTable(table{writer}, info)
 	require.NoError(t, writer.Flush())
-	require.Regexp(t, `no quorum in group 2 \(members with a problem: 2,3\)\nNext step: +if the missing members (?s:.*)\nLast resort: (?s:.*)ends all leases`, out.String())
+	require.Regexp(t, `no quorum in group 2 \(members with a problem: 2,3\)\nEffect: .*\nNext step: +if the missing members (?s:.*)\nLast resort: (?s:.*)ends all leases`, out.String())
 }
 
 func TestStatus_ShowsLag(t *testing.T) {
@@ -423,13 +423,13 @@ func TestStatus_ShowsLag(t *testing.T) {
 }
 
 func TestStatus_ShowsWarnings(t *testing.T) {
-	info := admin.Cluster{Members: []admin.Member{{ID: 1}}, Warnings: []string{"first", "second"}}
+	info := admin.Cluster{Members: []admin.Member{{ID: 1}}, Warnings: []string{"first; effect: cost; next step: remedy", "second"}}
 	var out strings.Builder
 	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
 	healthRows(table{writer}, info)
 	statusTable(table{writer}, info)
 	require.NoError(t, writer.Flush())
-	require.Regexp(t, `Health: +healthy\nWarning: +first\nWarning: +second\n`, out.String())
+	require.Regexp(t, `Health: +at risk\nWarning: +first\nEffect: +cost\nNext step: +remedy\nWarning: +second\n`, out.String())
 	require.Equal(t, info.Warnings, newClusterView(info).Warnings)
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
 type clusterView struct {
@@ -20,6 +21,8 @@ type clusterView struct {
 	Generation     uint64                `json:"generation"`
 	Health         string                `json:"health"`
 	Reason         string                `json:"reason,omitzero"`
+	Effect         string                `json:"effect,omitzero"`
+	NextStep       string                `json:"next_step,omitzero"`
 	Stale          bool                  `json:"stale"`
 	Version        uint64                `json:"version"`
 	Replicas       int                   `json:"replicas"`
@@ -75,6 +78,7 @@ func newClusterView(info admin.Cluster) clusterView {
 	d := diagnose(info)
 	v := clusterView{
 		Name: info.Name, ID: info.ID, Generation: info.Generation, Health: string(d.Health), Reason: d.Reason, Stale: info.Stale,
+		Effect: d.Effect, NextStep: d.NextStep,
 		Version: info.Version, Replicas: info.Replicas, MaxTTL: info.MaxTTL.Seconds(), MachineVersion: info.MachineVersion,
 		Size: info.Size, Spares: []memberView{},
 		Pending: []stepView{}, Warnings: append([]string{}, info.Warnings...), AutoRepair: newAutoRepairView(info.AutoRepair),
@@ -101,6 +105,7 @@ func newClusterView(info admin.Cluster) clusterView {
 // exitCodes are the exit codes of status.
 var exitCodes = map[admin.Health]int{
 	admin.Healthy:     0,
+	admin.AtRisk:      0,
 	admin.Degraded:    exitDegraded,
 	admin.Unavailable: exitUnavailable,
 	admin.Unknown:     exitUnavailable,
@@ -110,7 +115,12 @@ var exitCodes = map[admin.Health]int{
 func diagnose(info admin.Cluster) admin.Diagnosis {
 	d := info.Diagnose()
 	if info.Stale && d.Health != admin.Unavailable {
-		return admin.Diagnosis{Health: admin.Unavailable, Reason: "group 1 did not respond"}
+		return admin.Diagnosis{
+			Health:   admin.Unavailable,
+			Reason:   "group 1 did not respond",
+			Effect:   "its locks may have stopped, and this status may be stale",
+			NextStep: "repeat the command; if this lasts, check the members' logs, disks and network",
+		}
 	}
 	return d
 }
@@ -124,8 +134,8 @@ Without a quorum, it shows one member's view, which may be stale. Warnings do no
 change the exit code.
 
 Exit codes:
-  0  healthy
-  3  unavailable: no member responds, a group has no quorum, or a recovery is waiting
+  0  healthy, or at risk: everything works, but a warning says what a failure would cost
+  3  unavailable: no member responds, a group has no quorum, or the cluster is starting or recovering
   6  degraded: a member has a problem, a replica is stalled or not running, or a group has no known leader`,
 		Example: "  palisadectl status -o json | jq -r .cluster_id",
 		Args:    exactArgs(0),
@@ -149,7 +159,8 @@ func (c *cli) readCluster(ctx context.Context, client *coordinator.Coordinator) 
 		return err
 	})
 	if err != nil && outage != "" {
-		return info, exitf(exitUnavailable, "%s", outage)
+		d := catalog.ParseDiagnosis(outage)
+		return info, exitf(exitUnavailable, "%s\nEffect: %s\nNext step: %s", d.Problem, d.Effect, d.NextStep)
 	}
 	if err == nil && info.Stale {
 		c.logf("palisadectl: no quorum confirmed this information; it may be stale")
@@ -189,19 +200,27 @@ func (c *cli) showCluster(cmd *cobra.Command, render func(table, admin.Cluster))
 
 // healthRows lists what is wrong, which a reader should see first.
 func healthRows(t table, info admin.Cluster) {
-	d := diagnose(info)
-	t.wrappedRow(fieldWidth, "Health:", strings.TrimSuffix(string(d.Health)+": "+d.Reason, ": "))
-	if d.NextStep != "" {
-		t.wrappedRow(fieldWidth, "Next step:", d.NextStep)
-		t.wrappedRow(fieldWidth, "Last resort:", d.LastResort)
-	}
-	for _, m := range slices.Concat(info.Members, info.Spares) {
-		if m.Problem != "" {
-			t.wrappedRow(fieldWidth, "Problem:", m.Problem)
+	field := func(label, text string) {
+		if text != "" {
+			t.wrappedRow(fieldWidth, label, text)
 		}
 	}
-	for _, warning := range info.Warnings {
-		t.wrappedRow(fieldWidth, "Warning:", warning)
+	d := diagnose(info)
+	if d.Health == admin.AtRisk {
+		d = admin.Diagnosis{Health: d.Health} // the rest is among the warnings
+	}
+	field("Health:", strings.TrimSuffix(string(d.Health)+": "+d.Reason, ": "))
+	field("Effect:", d.Effect)
+	field("Next step:", d.NextStep)
+	field("Last resort:", d.LastResort)
+	for _, m := range slices.Concat(info.Members, info.Spares) {
+		field("Problem:", m.Problem)
+	}
+	for _, text := range info.Warnings {
+		warning := catalog.ParseDiagnosis(text)
+		field("Warning:", warning.Problem)
+		field("Effect:", warning.Effect)
+		field("Next step:", warning.NextStep)
 	}
 }
 

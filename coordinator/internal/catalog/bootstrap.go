@@ -150,16 +150,18 @@ func (r Round) checkBootstrap() error {
 	return r.checkParticipants()
 }
 
-// checkParticipants returns an error unless the processes in r could form a cluster once they have retired.
+// checkParticipants returns an obstacle unless the processes in r could form a cluster once they have retired.
 func (r Round) checkParticipants() error {
 	processes := r.Processes()
 	if len(processes) == 0 {
-		return errors.New("every process is named as stopped: start new ones first")
+		return obstacle{problem: "every process is named as stopped", remedy: "start new ones first"}
 	}
 	for _, a := range processes {
 		if a.Report.Failed {
-			return fmt.Errorf("%s at %s has stopped using its store: if this lasts, restart it, or name its address with `palisadectl recover --stopped`",
-				a.label(), cmp.Or(a.At, a.Report.Address))
+			return obstacle{
+				problem: fmt.Sprintf("%s at %s has stopped using its store", a.label(), cmp.Or(a.At, a.Report.Address)),
+				remedy:  "if this lasts, restart it, or in an outage name its address with `palisadectl recover --stopped`",
+			}
 		}
 	}
 	return cmp.Or(r.checkConfigs(), r.checkSize())
@@ -170,7 +172,10 @@ func (r Round) checkConfigs() error {
 	processes := r.Processes()
 	for _, a := range processes {
 		if diff := processes[0].Config.Diff(a.Config); diff != "" {
-			return fmt.Errorf("%s and %s have different bootstrap configs: %s", processes[0].label(), a.label(), diff)
+			return obstacle{
+				problem: fmt.Sprintf("%s and %s have different bootstrap configs: %s", processes[0].label(), a.label(), diff),
+				remedy:  "give all processes the same values",
+			}
 		}
 	}
 	return nil

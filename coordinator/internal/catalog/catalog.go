@@ -47,6 +47,8 @@
 //	ready.go      when a rollout may stop the next member
 //	trust.go      whose catalog a node believes
 //	recovery.go   when a process retires its store, and which of two clusters yields
+//	diagnosis.go  when a working cluster warns that it could not recover
+//	zones.go      when a spare takes over from a member that shares its zone
 //
 // # Invariants
 //
@@ -187,6 +189,8 @@ type Member struct {
 	// Exchange says which spare replaces the member and why, or is empty. The member is dropped with its last
 	// replica. Unlike Leaving, Exchange is cleared if the member returns in time.
 	Exchange string `cbor:"11,keyasint,omitzero" json:",omitzero"`
+	// SharesZone is set with Exchange if the member works, and is replaced only for its zone.
+	SharesZone bool `cbor:"13,keyasint,omitzero" json:",omitzero"`
 }
 
 // Group lists the replicas of a Raft group.
@@ -450,6 +454,10 @@ type Report struct {
 	ReplaceAfter time.Duration `cbor:"23,keyasint,omitzero" json:",omitzero"`
 	// Stopping is set once the process has been told to stop; see HandoverProblem.
 	Stopping bool `cbor:"24,keyasint,omitzero" json:",omitzero"`
+	// Uptime is how long the process has run, as rounded by RoundUptime.
+	Uptime time.Duration `cbor:"32,keyasint,omitzero" json:",omitzero"`
+	// RecoveryWarnings says what would block a recovery; see RecoveryCheck. It is only for display.
+	RecoveryWarnings []string `cbor:"33,keyasint,omitzero" json:",omitzero"`
 	// Undialable is set by the receiver of a spare's report if it cannot reach the spare at Address.
 	Undialable bool `cbor:"30,keyasint,omitzero" json:",omitzero"`
 	// Failed is set if the node has stopped its replicas. It says so only in an Answer. To its peers it sends

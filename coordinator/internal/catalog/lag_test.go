@@ -51,5 +51,5 @@ func TestStatus_Conflict(t *testing.T) {
 	for i := range c.Members {
 		c.Members[i].Ephemeral = true
 	}
-	require.Regexp(t, "conflict in group 1.*: the cluster recovers by itself$", c.Status(reports, 0).Members[0].Problem)
+	require.Regexp(t, "conflict in group 1.*: the cluster recovers once Size processes run", c.Status(reports, 0).Members[0].Problem)
 }

@@ -107,6 +107,7 @@ func (c *cluster) deliver(node NodeID, next *Catalog) {
 		if d.WasAdmitted && !next.Admits(node, d.Store) { // the process continues with an empty store
 			empty := c.startEmpty(node)
 			empty.Stopping = d.Stopping
+			empty.Uptime = d.Uptime
 			empty.Ephemeral = d.Ephemeral
 			empty.MachineVersion = d.MachineVersion
 			c.deliver(node, next)

@@ -11,8 +11,9 @@ import (
 // Plan returns the next version of c, or c itself if there is nothing to change.
 //
 // In order, Plan ends the recovery wait, records the progress that the groups' leaders report, chooses
-// the successors that are due, advances the exchanges, rebalances the replicas if every member that
-// can receive one is running, and raises the machine version.
+// the successors that are due, advances the exchanges, spreads the members over the zones,
+// rebalances the replicas if every member that can receive one is running, and raises the machine
+// version.
 //
 // reports includes those of the spares.
 func (c *Catalog) Plan(reports Reports, times Times) *Catalog {
@@ -25,6 +26,9 @@ func (c *Catalog) Plan(reports Reports, times Times) *Catalog {
 	next.updateMembers(reports)
 	next.chooseMembers(reports, times)
 	next.place(reports)
+	if next.spreadMembers(reports, times) { // after place, which may spread a group without a spare
+		next.place(reports)
+	}
 	next.rebalance(reports)
 	next.upgrade(reports)
 

@@ -153,6 +153,7 @@ func (c *cluster) injectFault(node NodeID, group int) {
 	case n < 6 && d != nil:
 		d.MachineVersion++
 		d.Stopping = n == 4
+		d.Uptime = provenUptime
 		d.Zone = c.zoneOf[pick(c.rng, []NodeID{node, node, node, 1})]
 		d.Draining, c.rafts[group].leader = n == 3, 0
 	default:
@@ -299,7 +300,7 @@ func TestCatalog_Limits(t *testing.T) {
 	// Every field has its longest value, and every replica is being replaced three times over.
 	long, dir := strings.Repeat("x", 260), StoreID(strings.Repeat("f", 32))
 	r := Replica{ID: 1<<64 - 1, Store: dir, Voter: true, Replaces: 1<<64 - 1, Leaving: true}
-	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, long[:63], long[:63], true, true, true, long}}, maxListed)
+	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, long[:maxZoneLength], long[:maxNameLength], true, true, true, long + long, true}}, maxListed)
 	c.Changes = slices.Repeat([]Change{{ID: 1<<64 - 1, Op: OpDisableRepair, Node: MaxNodeID, By: long + long}}, maxChanges)
 	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas), slices.Repeat([]NodeID{MaxNodeID}, MaxReplicas)}}, MaxGroups)
 	c.AutoRepair.Recent = slices.Repeat([]Repair{{1<<64 - 1, 1<<63 - 1, RepairReinstate, MaxNodeID, long}}, maxRepairs)

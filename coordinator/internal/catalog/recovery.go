@@ -225,13 +225,18 @@ func (r Round) manualReason() string {
 			return reason
 		}
 		if c.Size > 1 && !r.any(func(a Answer) bool { return a.Config.Size > 1 }) {
-			return "Size is 1, but the cluster had more members"
+			return reasonSizeOne
 		}
 	}
 	return ""
 }
 
-const reasonPersistent = "the storage is persistent"
+// The results of manualReason.
+const (
+	reasonPersistent = "the storage is persistent"
+	reasonRepairOff  = "automatic repair is off"
+	reasonSizeOne    = "Size is 1, but the cluster had more members"
+)
 
 // manualReason is the part of Round.manualReason that follows from one catalog.
 func (c *Catalog) manualReason() string {
@@ -239,7 +244,7 @@ func (c *Catalog) manualReason() string {
 	case slices.ContainsFunc(c.Members, func(m Member) bool { return !m.Ephemeral }):
 		return reasonPersistent
 	case c.AutoRepair.Disabled:
-		return "automatic repair is off"
+		return reasonRepairOff
 	}
 	return ""
 }
@@ -247,7 +252,7 @@ func (c *Catalog) manualReason() string {
 // recoveryAdvice ends a message about a loss that only a recovery can repair.
 func (c *Catalog) recoveryAdvice() string {
 	if c.manualReason() == "" {
-		return "the cluster recovers by itself"
+		return "the cluster recovers once Size processes run and every address in their seeds answers"
 	}
 	return "see `palisadectl help recover`"
 }
@@ -303,14 +308,15 @@ func (r Round) decideYield(self Answer, whole []*Catalog) (_ Decision, atOnce bo
 	return Decision{}, true
 }
 
-// Outage tells an operator what is lost, which addresses are silent, and when locks return. r is the round
-// that Decide has last received. The result is empty if a cluster is whole, or if nobody remembers one.
+// Outage returns the text of a Diagnosis that says what is lost, which addresses are silent, when
+// locks return, and whether someone must act. r is the round that Decide has last received. The
+// result is empty if a cluster is whole, or if nobody remembers one.
 func (d *Decider) Outage(r Round) string {
 	clusters := r.clusters()
 	if len(clusters) == 0 || len(r.whole()) > 0 {
 		return ""
 	}
-	return r.describeLoss(clusters[0]) + "; " + d.describeOutlook(r)
+	return d.diagnose(r, r.describeLoss(clusters[0])).String()
 }
 
 // describeLoss says why the cluster of c is not whole.
@@ -334,33 +340,38 @@ func (r Round) describeLoss(c *Catalog) string {
 	return loss + ", because the data of " + strings.Join(names, ", ") + " is lost or unreachable"
 }
 
-// describeOutlook says what the return of the locks waits for.
-func (d *Decider) describeOutlook(r Round) string {
+// diagnose adds to the description of a loss what the return of the locks waits for.
+func (d *Decider) diagnose(r Round, loss string) Diagnosis {
 	order := r.order()
 	r = r.without(order)
-	var obstacles []string
-	if silent := r.Silent(); len(silent) > 0 {
-		obstacles = append(obstacles, r.describeSilent(silent)+", which must answer or leave the seeds")
-	} else if err := r.checkParticipants(); err != nil {
-		obstacles = append(obstacles, err.Error())
+	o, blocked := r.obstacle(r.Silent())
+	if blocked {
+		loss += "; " + o.problem
 	}
 	remaining := r.wait()
 	undecided := order == nil && r.any(Answer.mustRetire)
 	if undecided {
 		remaining += RetireAfter
 	}
-	if undecided && d.pending == CauseLost && len(obstacles) == 0 {
+	if undecided && d.pending == CauseLost && !blocked {
 		remaining -= min(r.Ended.Sub(d.since), RetireAfter)
 	}
 	remaining = remaining.Round(time.Second)
 
-	outlook := fmt.Sprintf("the cluster recovers by itself, and locks return in about %v", remaining)
-	if reason := r.manualReason(); undecided && reason != "" {
-		outlook = reason + ", so locks return only when a majority runs with its data, or after `palisadectl recover`"
-	} else if len(obstacles) > 0 {
-		outlook = fmt.Sprintf("locks return by themselves at most about %v after that", remaining)
+	diagnosis := Diagnosis{Problem: loss}
+	switch reason := r.manualReason(); {
+	case undecided && reason != "":
+		diagnosis.Effect = reason + ", so locks return only when a majority runs with its data, or after `palisadectl recover`"
+		diagnosis.NextStep = "someone must act, unless the members are restarting: start or reconnect them; " +
+			"if their data is lost for good, make sure that their machines are off, and see `palisadectl help recover`"
+	case blocked:
+		diagnosis.Effect = fmt.Sprintf("locks have stopped, and the recovery is blocked; once it can begin, it takes at most about %v", remaining)
+		diagnosis.NextStep = "someone must act, unless this passes within a minute: " + o.remedy
+	default:
+		diagnosis.Effect = fmt.Sprintf("the cluster recovers by itself, and locks return in about %v", remaining)
+		diagnosis.NextStep = "wait, and keep the processes running"
 	}
-	return strings.Join(append(obstacles, outlook), "; ")
+	return diagnosis
 }
 
 // A RecoveryPlan is what an operator confirms.

@@ -272,12 +272,16 @@ func TestOutage(t *testing.T) {
 	r := roundOf(c, 1, 4, 5)
 	var d Decider
 	d.Decide(r.at(0), r.Answers[0])
-	require.Equal(t, "no quorum in any group, because the data of node 2, node 3 is lost or unreachable; "+
-		"the cluster recovers by itself, and locks return in about 1m53s", d.Outage(r.at(10)))
+	require.Equal(t, Diagnosis{
+		Problem:  "no quorum in any group, because the data of node 2, node 3 is lost or unreachable",
+		Effect:   "the cluster recovers by itself, and locks return in about 1m53s",
+		NextStep: "wait, and keep the processes running",
+	}, ParseDiagnosis(d.Outage(r.at(10))))
 
 	d = Decider{}
+	require.Regexp(t, "2 of the 3 processes.*someone must act.*start the others", d.Outage(roundOf(c, 1, 4)))
 	r.Answers[1].Lookup.Addresses = []string{"silent:1"}
-	require.Regexp(t, "no answer from silent:1.*2m3s after that", d.Outage(r))
+	require.Regexp(t, "no answer from silent:1.*recovery is blocked.*2m3s.*someone must act.*machine is off", d.Outage(r))
 	c.AutoRepair.Disabled = true
 	require.Regexp(t, "silent:1.*automatic repair is off.*palisadectl recover", d.Outage(r))
 	r.add(c, 2)
@@ -289,7 +293,7 @@ func TestOutage_NamesSilentMember(t *testing.T) {
 	c.Members[1].Name = "pod-b"
 	r := roundOf(c, 1)
 	r.Lookup.Addresses = append(r.Lookup.Addresses, address(2), "unknown:1")
-	require.Contains(t, new(Decider).Outage(r), "no answer from "+address(2)+" (last known as pod-b), unknown:1, which")
+	require.Contains(t, new(Decider).Outage(r), "no answer from "+address(2)+" (last known as pod-b), unknown:1;")
 }
 
 func TestPlanRecovery(t *testing.T) {

@@ -140,9 +140,18 @@ func (r Round) checkSize() error {
 	for _, a := range r.Answers {
 		size = max(size, a.Config.Size)
 	}
-	staying := count(r.Processes(), func(a Answer) bool { return !a.Report.Stopping })
-	if staying < size {
-		return fmt.Errorf("the seeds lead to %d of the %d processes that a new cluster needs: start the others, or check Seeds and Size", staying, size)
+	var staying []NodeID
+	for _, a := range r.Processes() {
+		if !a.Report.Stopping {
+			staying = append(staying, a.Node)
+		}
+	}
+	if len(staying) < size {
+		return obstacle{
+			problem: fmt.Sprintf("the seeds lead to %d of the %d processes that a new cluster needs", len(staying), size),
+			remedy:  "start the others, or check Seeds and Size",
+			subject: fmt.Sprint(staying), // in a rollout, a different process is missing each time
+		}
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package catalog
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -17,6 +18,7 @@ import (
 //	bootstrap MEMBERS [groups=1] [replicas=0] [wait=D] [zones=a,b,c]          zones also of later nodes
 //	start NODE [dir=2a] [version=3] [address=A] [zone=Z] [draining] [behind] default: an empty store
 //	start ... stopping [persistent]
+//	uptime [NODE...] for=D                                    default: of all running nodes
 //	resize N [id=N]
 //	handover NODE                                             print what the node waits for
 //	stop NODE...
@@ -65,6 +67,13 @@ func (c *cluster) run(cmd *scenariotest.Command) string {
 	case "stop":
 		for i := range cmd.Args() {
 			delete(c.up, node(i))
+		}
+	case "uptime":
+		uptime, _ := RoundUptime(cmd.Duration("for", 0))
+		for id, d := range c.up {
+			if len(cmd.Args()) == 0 || slices.Contains(cmd.Args(), fmt.Sprint(id)) {
+				d.Uptime = uptime
+			}
 		}
 	case "join":
 		for i := range cmd.Args() {
@@ -132,7 +141,8 @@ func (c *cluster) status() string {
 		line("  repaired: %s %d", r.Kind, r.Node)
 	}
 	for _, warning := range s.Warnings {
-		line("  warning: %s", warning)
+		d := ParseDiagnosis(warning)
+		line("  warning: %s: %s", d.Problem, d.Effect)
 	}
 	return out.String()
 }

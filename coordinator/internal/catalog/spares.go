@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"time"
 )
@@ -23,7 +24,24 @@ const (
 	maxListed = 2 * MaxMembers
 	// maxChosenLast is the maximum length of Catalog.ChosenLast.
 	maxChosenLast = 16
+	// provenUptime is how long a process must run to count as proven.
+	provenUptime = time.Minute
 )
+
+// RoundUptime returns the value for Report.Uptime, and the time until that changes. It rounds down
+// to one of a few steps, because each change of a report is sent to all members.
+func RoundUptime(uptime time.Duration) (rounded, validFor time.Duration) {
+	for _, step := range []time.Duration{provenUptime, 5 * time.Minute, time.Hour} {
+		if uptime < step {
+			return rounded, step - uptime
+		}
+		rounded = step
+	}
+	return rounded, math.MaxInt64
+}
+
+// isProven reports whether the process has run for long enough to show that it does not die early.
+func (r Report) isProven() bool { return r.Uptime >= provenUptime }
 
 // IsSpare reports whether node, which has stored c, is a spare.
 func (c *Catalog) IsSpare(node NodeID) bool {
@@ -66,9 +84,16 @@ func (c *Catalog) sharingZone(zone string, except NodeID) int {
 //  2. D is lost, and C returns.
 //  3. The other groups keep C for lack of a replacement, so C never becomes a spare. The first groups
 //     have two working voters, although three processes run.
+//
+// A proven spare is better than a new one, even than one in a better zone. Otherwise:
+//
+//  1. A rollout starts D and E from a release that dies after 20 seconds. It stops A and B.
+//  2. D and E replace A and B, although spares of the old release are running.
+//  3. D and E die, and with them the quorum.
 func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) {
 	if i := slices.IndexFunc(c.Members, func(m Member) bool { return c.hasReturned(m, reports) }); i >= 0 {
 		c.Members[i].Exchange = ""
+		c.Members[i].SharesZone = false
 		return c.Members[i], true
 	}
 	spares := c.spares(reports)
@@ -79,12 +104,18 @@ func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) 
 		return cmp.Or(
 			cmp.Compare(slices.Index(c.ChosenLast, a.ID), slices.Index(c.ChosenLast, b.ID)),
 			falseFirst(reports[a.ID].Draining, reports[b.ID].Draining),
+			falseFirst(!reports[a.ID].isProven(), !reports[b.ID].isProven()),
 			cmp.Compare(c.sharingZone(a.Zone, replaced), c.sharingZone(b.Zone, replaced)),
+			cmp.Compare(reports[b.ID].Uptime, reports[a.ID].Uptime),
 		)
 	})
-	c.Members = append(c.Members, best)
-	slices.SortFunc(c.Members, compareMembers)
+	c.addMember(best)
 	return best, true
+}
+
+func (c *Catalog) addMember(m Member) {
+	c.Members = append(c.Members, m)
+	slices.SortFunc(c.Members, compareMembers)
 }
 
 // reserved returns the number of spares that addCandidate must leave: one for each voter that is down, unless
@@ -111,7 +142,7 @@ func falseFirst(a, b bool) int {
 	return 1
 }
 
-// hasReturned reports whether m is being exchanged for a reason that has passed.
+// hasReturned reports whether m is being exchanged for a reason that has passed, or only for its zone.
 func (c *Catalog) hasReturned(m Member, reports Reports) bool {
 	wanted := !m.Leaving && !m.Stopping && !m.Unwanted
 	return m.Exchange != "" && wanted && reports.Running(m) && reports[m.ID].MachineVersion >= c.MachineVersion
@@ -197,6 +228,9 @@ func (c *Catalog) chooseMembers(reports Reports, times Times) {
 // as leaving for it or for its successor.
 func (c *Catalog) cancelForReturned(reports Reports, times Times) {
 	for _, m := range c.Members {
+		if m.SharesZone {
+			continue // it was never away
+		}
 		if !c.hasReturned(m, reports) || c.hasReplica(m.ID, func(r Replica) bool { return r.Leaving }) {
 			continue
 		}
@@ -253,10 +287,20 @@ func (c *Catalog) chooseLast(node NodeID) {
 	c.ChosenLast = append(others[max(0, len(others)+1-maxChosenLast):], node)
 }
 
-// sizeWarnings warns if there are too few processes for Size.
+// sizeWarnings warns if there are too few processes for Size, or if spares suggest that a sole
+// member could be replaced.
 func (c *Catalog) sizeWarnings(reports Reports) []string {
-	if members := len(c.candidates()); members+len(c.spares(reports)) < c.Size {
-		return []string{fmt.Sprintf("the cluster has %d of its %d members: start more processes", members, c.Size)}
+	members := c.candidates()
+	spares := c.spares(reports)
+	switch {
+	case len(members)+len(spares) < c.Size:
+		return []string{fmt.Sprintf("the cluster has %d of its %d members: start more processes", len(members), c.Size)}
+	case c.Size == 1 && len(spares) > 0 && c.Members[0].Ephemeral:
+		return []string{Diagnosis{
+			Problem:  "Size is 1 on ephemeral storage, and a sole member cannot hand over to a spare",
+			Effect:   "each rollout stops the locks and ends all leases",
+			NextStep: fmt.Sprintf("run at least %[1]d processes, run `palisadectl member resize %[1]d`, and then set Size to %[1]d", max(minReplicas, c.Replicas)),
+		}.String()}
 	}
 	return nil
 }

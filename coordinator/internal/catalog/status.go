@@ -17,12 +17,13 @@ type State string
 const (
 	StateJoining   State = "joining"
 	StateActive    State = "active"
+	StateDown      State = "down"
 	StateReplacing State = "replacing"
 	StateLeaving   State = "leaving"
 	StateSpare     State = "spare"
 )
 
-func (c *Catalog) state(m Member) State {
+func (c *Catalog) state(m Member, reports Reports) State {
 	switch {
 	case m.isOutgoing(), m.Unwanted, m.Stopping:
 		return StateLeaving
@@ -30,6 +31,8 @@ func (c *Catalog) state(m Member) State {
 		return StateReplacing
 	case c.hasReplica(m.ID, func(r Replica) bool { return !r.Voter }) && !c.hasReplica(m.ID, Replica.Stable):
 		return StateJoining
+	case !reports.Running(m):
+		return StateDown
 	}
 	return StateActive
 }
@@ -115,7 +118,7 @@ func (c *Catalog) Status(reports Reports, waited time.Duration) Status {
 		s.Groups = append(s.Groups, g)
 	}
 	for _, m := range c.Members {
-		status := memberStatus(m, c.state(m), reports[m.ID])
+		status := memberStatus(m, c.state(m, reports), reports[m.ID])
 		status.Problem = cmp.Or(c.conflictProblem(m.ID, reports), c.problem(m, reports), c.stallProblem(m.ID, s.Groups))
 		status.Replicas = hosted[m.ID]
 		status.Leaders = led[m.ID]
@@ -124,7 +127,14 @@ func (c *Catalog) Status(reports Reports, waited time.Duration) Status {
 	for _, m := range c.spares(reports) {
 		s.Spares = append(s.Spares, memberStatus(m, StateSpare, reports[m.ID]))
 	}
-	s.Warnings = slices.Concat(c.diskWarnings(reports), c.zoneWarnings(), c.sizeWarnings(reports), c.electionTimeoutWarnings(reports), c.policyWarnings(reports))
+	s.Warnings = slices.Concat(
+		c.zoneWarnings(),
+		c.recoveryWarnings(reports),
+		c.diskWarnings(reports),
+		c.sizeWarnings(reports),
+		c.electionTimeoutWarnings(reports),
+		c.policyWarnings(reports),
+	)
 	s.Pending = c.pending(reports, waited)
 	if len(s.Pending) == 0 {
 		s.Pending = c.Plan(reports, Times{Waited: waited}).pending(reports, waited) // moves that are about to start
@@ -241,7 +251,11 @@ func (c *Catalog) policyWarnings(reports Reports) (warnings []string) {
 func (c *Catalog) pending(reports Reports, waited time.Duration) (steps []Pending) {
 	if c.Wait > 0 {
 		left := max(0, c.Wait-waited).Round(time.Second)
-		steps = append(steps, Pending{Action: "finish recovery", Blocked: fmt.Sprintf("leases of an earlier cluster may still be valid, so locks are granted in %v", left)})
+		action := "finish recovery"
+		if c.Generation == 0 {
+			action = "finish starting"
+		}
+		steps = append(steps, Pending{Action: action, Blocked: fmt.Sprintf("leases of an earlier cluster may still be valid, so locks are granted in %v", left)})
 	}
 	problems := map[NodeID]string{}
 	for _, m := range c.Members {

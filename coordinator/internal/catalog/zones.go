@@ -7,13 +7,22 @@ import (
 	"slices"
 )
 
-// zonePattern matches the values of Kubernetes labels, and so the zone names of the common clouds.
-var zonePattern = regexp.MustCompile(`^[A-Za-z0-9._-]{0,63}$`)
+const (
+	maxNameLength = 63  // that of a DNS label, and so of a host name
+	maxZoneLength = 253 // that of a DNS name, and so of the name of a Kubernetes node
+)
 
-// CheckZone returns an error unless zone is empty or a valid name.
-func CheckZone(zone string) error {
-	if !zonePattern.MatchString(zone) {
-		return fmt.Errorf("%.64q: must be at most 63 letters, digits, '.', '_' or '-'", zone)
+var namePattern = regexp.MustCompile(`^[A-Za-z0-9._-]*$`)
+
+// CheckName returns an error unless name is empty or a valid name for a process.
+func CheckName(name string) error { return checkName(name, maxNameLength) }
+
+// CheckZone returns an error unless zone is empty or a valid name for a zone.
+func CheckZone(zone string) error { return checkName(zone, maxZoneLength) }
+
+func checkName(name string, maxLength int) error {
+	if len(name) > maxLength || !namePattern.MatchString(name) {
+		return fmt.Errorf("%.64q: must be at most %d letters, digits, '.', '_' or '-'", name, maxLength)
 	}
 	return nil
 }
@@ -29,6 +38,82 @@ func (c *Catalog) zones() map[NodeID]string {
 	return zones
 }
 
+// dependsOn returns the number of groups that the loss of zone would stop, and the members in zone
+// that store those groups.
+//
+// An exchange counts as its old voter until that is removed. Otherwise each handover within a zone
+// would cause a warning, for the moment in which both replicas vote.
+func (c *Catalog) dependsOn(zone string) (groups int, members []NodeID) {
+	zones := c.zones()
+	outside := func(r Replica) bool { return zones[r.ID.Node()] != zone }
+	extra := func(r Replica) bool { return r.Replaces != 0 || r.Leaving && !r.Voter }
+	for _, g := range c.Groups {
+		replicas := slices.DeleteFunc(slices.Clone(g.Replicas), extra)
+		if majority(replicas, outside) {
+			continue
+		}
+		groups++
+		for _, r := range slices.DeleteFunc(replicas, outside) {
+			members = append(members, r.ID.Node())
+		}
+	}
+	return groups, sortedSet(members)
+}
+
+// spreadMembers exchanges one member of a zone whose loss would stop a group for a spare in a zone
+// with fewer members, and reports whether it did. Without it:
+//
+//  1. A, B and C run on three machines, each of which is a zone. C's machine is drained, and its
+//     successor starts beside A.
+//  2. The machine returns, and a spare starts there. No member has a reason to leave.
+//  3. A's machine dies, and takes two of the three voters with it.
+//
+// These exchanges come to an end, because each lowers the number of pairs of members that share a
+// zone. If the spare does not catch up, addCandidate takes the member back. The spare is then in
+// ChosenLast, and is not tried again.
+func (c *Catalog) spreadMembers(reports Reports, times Times) bool {
+	if c.AutoRepair.Disabled || len(c.zones()) == 0 || !c.isSettled(reports) {
+		return false
+	}
+	spares := slices.DeleteFunc(c.spares(reports), func(spare Member) bool {
+		return spare.Zone == "" || reports[spare.ID].Draining || slices.Contains(c.ChosenLast, spare.ID)
+	})
+	slices.SortStableFunc(spares, func(a, b Member) int { return c.sharingZone(a.Zone, 0) - c.sharingZone(b.Zone, 0) })
+	for _, m := range c.Members {
+		spare, found := find(spares, func(spare Member) bool { return spare.Ephemeral == m.Ephemeral })
+		if !found || c.sharingZone(spare.Zone, m.ID) >= c.sharingZone(m.Zone, m.ID) {
+			continue
+		}
+		if _, needed := c.dependsOn(m.Zone); !slices.Contains(needed, m.ID) {
+			continue
+		}
+		c.addMember(spare)
+		m.Exchange = fmt.Sprintf("%s replaces %s, because it shares zone %s with another member", c.Label(spare.ID), c.Label(m.ID), m.Zone)
+		m.SharesZone = true
+		c.setMember(m)
+		c.recordRepair(RepairHandover, m.ID, times, m.Exchange)
+		return true
+	}
+	return false
+}
+
+// isSettled reports whether all replicas work, and no change or rollout is in progress. A process
+// that is stopping or not yet proven is the sign of a rollout, which moves the members anyway.
+func (c *Catalog) isSettled(reports Reports) bool {
+	for _, r := range reports {
+		if r.Stopping || !r.isProven() {
+			return false
+		}
+	}
+	for i, g := range c.Groups {
+		if !g.Stable() || g.Target != nil || c.groupStatus(groupID(i), reports).Running < len(g.Replicas) {
+			return false
+		}
+	}
+	active := count(c.Members, func(m Member) bool { return c.state(m, reports) == StateActive })
+	return c.Wait == 0 && active == len(c.Members) && c.CanCommitAll(reports)
+}
+
 // zoneWarnings names the zones whose loss would stop a group, and the members that lack a
 // zone although others have one.
 func (c *Catalog) zoneWarnings() (warnings []string) {
@@ -36,11 +121,18 @@ func (c *Catalog) zoneWarnings() (warnings []string) {
 	if len(zones) == 0 || len(c.Members) == 1 {
 		return nil
 	}
+	remedy := "run processes in at least three zones (on three machines, if each is a zone); " +
+		"a spare in another zone takes over after a minute, or else move one of these members there"
+	if c.AutoRepair.Disabled {
+		remedy = "run `palisadectl auto-repair on`, and " + remedy
+	}
 	for _, zone := range slices.Compact(slices.Sorted(maps.Values(zones))) {
-		outside := func(r Replica) bool { return zones[r.ID.Node()] != zone }
-		stopped := count(c.Groups, func(g Group) bool { return !majority(g.voters(), outside) })
-		if stopped > 0 {
-			warnings = append(warnings, fmt.Sprintf("the loss of zone %s would stop %d of %d groups: run enough members in at least three zones", zone, stopped, len(c.Groups)))
+		if stopped, members := c.dependsOn(zone); stopped > 0 {
+			warnings = append(warnings, Diagnosis{
+				Problem:  fmt.Sprintf("too many members (%s) run in the same failure domain, %s", c.Label(members...), zone),
+				Effect:   fmt.Sprintf("the loss of zone %s would stop the locks of %d of %d groups", zone, stopped, len(c.Groups)),
+				NextStep: remedy,
+			}.String())
 		}
 	}
 	var unknown []NodeID

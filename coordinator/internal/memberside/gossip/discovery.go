@@ -270,7 +270,7 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 	if outage != "" && due && time.Since(s.began) >= outageLogDelay {
 		s.logged = state
 		s.loggedAt = time.Now()
-		g.cfg.Logger.Warn("the cluster cannot grant locks", "cause", outage)
+		g.cfg.Logger.Warn("the cluster cannot grant locks", catalog.ParseDiagnosis(outage).LogAttrs()...)
 	}
 	return round
 }

@@ -102,7 +102,7 @@ func (m message) check() error {
 	if err := catalog.CheckZone(m.Report.Zone); err != nil {
 		return fmt.Errorf("malformed report: zone %w", err)
 	}
-	if err := catalog.CheckZone(m.Report.Name); err != nil {
+	if err := catalog.CheckName(m.Report.Name); err != nil {
 		return fmt.Errorf("malformed report: name %w", err)
 	}
 	if m.Catalog != nil {

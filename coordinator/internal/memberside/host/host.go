@@ -22,6 +22,7 @@
 //	catalogInbox   holds the best catalog that peers have sent
 //	catalogStore   stores new catalogs, and tells whether the node is a member
 //	reporter       describes the node to its peers
+//	riskMonitor    checks whether the cluster could recover, and logs warnings
 //	publisher      passes that report to the peers, and the catalog to the router and clients
 //	replicas       serves proposals and queries
 //	counterRaiser  keeps tokens rising after a loss of state
@@ -128,6 +129,7 @@ type Host struct {
 	policies *policyFile
 	address  *gossip.Address
 	seeds    *gossip.Seeds
+	opened   time.Time   // for catalog.Report.Uptime
 	stopping atomic.Bool // set by BeginHandover
 	onFatal  func(error) // set by Start
 
@@ -154,6 +156,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	h.policies = newPolicyFile(cfg.PolicyFile, protocol.MinTTL(cfg.ElectionTimeout), h.log)
 	h.shortage = raftdir.NewShortageWaiter(h.log)
 	h.address = gossip.NewAddress(cfg.Advertise, cfg.Listen)
+	h.opened = time.Now()
 	h.seeds = gossip.NewSeeds(cfg.Seeds)
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 

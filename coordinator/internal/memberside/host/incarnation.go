@@ -90,7 +90,7 @@ func (in *incarnation) createParts() {
 	inbox := &catalogInbox{id: in.id, changed: changed}
 	in.reporter = &reporter{
 		cfg: cfg, id: in.id, raft: in.raft, changed: changed, address: in.host.address, stopping: &in.host.stopping, policies: in.host.policies,
-		progress: map[statemachine.GroupID]catalog.ReplicaReport{},
+		opened: in.host.opened, progress: map[statemachine.GroupID]catalog.ReplicaReport{},
 	}
 	clocks := clock.NewPeerClocks(cfg.Env.TokenClock)
 	raiser := &counterRaiser{log: in.log, id: in.id, raft: in.raft, clocks: clocks}
@@ -149,15 +149,16 @@ func (in *incarnation) start() error {
 	in.loops.startRetrying(in.catalogs.step)
 	in.loops.start(in.replicaLoop())
 	in.loops.start(func(context.Context) time.Duration {
+		_, validFor := catalog.RoundUptime(time.Since(in.host.opened))
 		in.publisher.publish()
-		return untilChange
+		return validFor
 	})
 	return nil
 }
 
 // startRaft starts the replicas, the server for clients and the membership loops.
 func (in *incarnation) startRaft(c *catalog.Catalog) error {
-	in.log.Info("starting replicas", "cluster_id", c.ID.String(), "generation", c.Generation, "members", len(c.Members), "groups", len(c.Groups), "recovery_wait", c.Wait)
+	in.log.Info("starting replicas", "cluster_id", c.ID.String(), "generation", c.Generation, "members", len(c.Members), "groups", len(c.Groups), "wait", c.Wait)
 	if b := in.cfg.Bootstrap; b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL {
 		in.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap, and only `palisadectl recover --replace` changes them; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
 	}
@@ -189,6 +190,8 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 		}
 		in.loops.startRetrying(r.step)
 	}
+	risks := &riskMonitor{admin: in.administrator, reporter: in.reporter, checked: time.Now()}
+	in.loops.start(risks.step)
 	in.loops.start(in.leaders.step)
 	in.loops.startRetrying(in.readiness.step)
 	return in.recordStarted(c)

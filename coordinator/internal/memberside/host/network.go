@@ -75,7 +75,11 @@ func (in *incarnation) serveRelay(request *transport.Request) {
 	if outage := in.gate.Outage(); err != nil && outage != "" {
 		err = protocol.OutageError(outage)
 	} else if in.id.State().Catalog == nil && errors.Is(in.gate.BootstrapProblem(), catalog.ErrIncomplete) {
-		err = protocol.OutageError(fmt.Sprint("no process has the data of a cluster; ", in.gate.BootstrapProblem()))
+		err = protocol.OutageError(catalog.Diagnosis{
+			Problem:  fmt.Sprint("starting: no process has the data of a cluster; ", in.gate.BootstrapProblem()),
+			Effect:   "no locks are granted while this lasts",
+			NextStep: "someone must act, unless a rollout is still starting the processes: " + catalog.SilentRemedy,
+		}.String())
 	}
 	if err != nil || in.raft.node() == nil || in.loops.ctx.Err() != nil {
 		relay.Refuse(request, cmp.Or(in.host.storage.Err(), err, errNotRunning))

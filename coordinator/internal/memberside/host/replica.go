@@ -10,7 +10,7 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-var errRecovering = errors.New("the recovery wait has not ended")
+var errRecovering = errors.New("the cluster is new, and is not granting locks yet")
 
 // replicas reads from and proposes to the local replicas. With the Admin method of an
 // administrator, it implements protocol.Replicas. It is safe for concurrent use.

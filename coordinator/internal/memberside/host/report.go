@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"maps"
 	"reflect"
+	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
@@ -27,10 +29,12 @@ type reporter struct {
 	address  *gossip.Address
 	stopping *atomic.Bool
 	policies *policyFile
+	opened   time.Time // of the Host, which outlasts its stores
 	closing  atomic.Bool
 
 	mu       sync.Mutex
 	progress map[statemachine.GroupID]catalog.ReplicaReport // see setProgress
+	warnings []string                                       // see setRecoveryWarnings
 }
 
 // setClosing makes all later reports say that the node is draining.
@@ -46,6 +50,16 @@ func (rp *reporter) setProgress(group statemachine.GroupID, p catalog.ReplicaRep
 	defer rp.mu.Unlock()
 	if !reflect.DeepEqual(rp.progress[group], p) {
 		rp.progress[group] = p
+		rp.changed.Broadcast()
+	}
+}
+
+// setRecoveryWarnings sets catalog.Report.RecoveryWarnings.
+func (rp *reporter) setRecoveryWarnings(warnings []string) {
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	if !slices.Equal(rp.warnings, warnings) {
+		rp.warnings = warnings
 		rp.changed.Broadcast()
 	}
 }
@@ -80,6 +94,8 @@ func (rp *reporter) report() catalog.Report {
 		PolicyDigest:    policies.Digest,
 		BadPolicyFile:   policies.Problem != "",
 	}
+	r.Uptime, _ = catalog.RoundUptime(time.Since(rp.opened))
+	r.RecoveryWarnings = rp.warnings
 	if s.Catalog == nil {
 		return r
 	}

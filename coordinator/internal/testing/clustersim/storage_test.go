@@ -39,7 +39,9 @@ func isWrite(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsW
 func (r *run) failStorage(n *node) effect {
 	const minMembers = 3
 	status := n.process.Coordinator.Status().Member
-	active := slices.DeleteFunc(admin.DescribeLocal(n.process.Coordinator).Members, func(m admin.Member) bool { return m.State != admin.MemberActive })
+	active := slices.DeleteFunc(admin.DescribeLocal(n.process.Coordinator).Members, func(m admin.Member) bool {
+		return m.State != admin.MemberActive && m.State != admin.MemberDown
+	})
 	mayBeAlone := !status.Admitted || len(active) < minMembers
 	if mayBeAlone && r.avoids(soleStorageFailure) {
 		return skipped

@@ -659,7 +659,7 @@ func TestRecovery_SparesExplainOutage(t *testing.T) {
 		time.Sleep(4 * time.Second)
 		client := d.connect()
 		time.Sleep(time.Second)
-		want := "the data of node-2, node-3, node-4 is lost or unreachable; no answer from " + silent.Address() + ".*locks return by themselves"
+		want := "the data of node-2, node-3, node-4 is lost or unreachable; no answer from " + silent.Address() + ".*someone must act"
 		for _, text := range []string{log.String(), spare.Status().Outage, client.Status().Outage, client.Ready().Error()} {
 			require.Regexp(t, want, text)
 		}

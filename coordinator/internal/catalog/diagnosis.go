@@ -1,0 +1,164 @@
+package catalog
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file tells an operator what stands in the way of a recovery, before the cluster needs one.
+
+// A Diagnosis describes an outage or a warning to an operator. Errors and messages carry it as one
+// line of text, which displays split with ParseDiagnosis.
+type Diagnosis struct {
+	Problem  string // what is wrong
+	Effect   string // what follows from that
+	NextStep string // what to do
+}
+
+// These labels separate the parts of a Diagnosis in its text.
+const (
+	effectLabel   = "; effect: "
+	nextStepLabel = "; next step: "
+)
+
+func (d Diagnosis) String() string {
+	return d.Problem + effectLabel + d.Effect + nextStepLabel + d.NextStep
+}
+
+// ParseDiagnosis reverses Diagnosis.String. Any other text becomes the Problem.
+func ParseDiagnosis(text string) (d Diagnosis) {
+	text, d.NextStep, _ = strings.Cut(text, nextStepLabel)
+	d.Problem, d.Effect, _ = strings.Cut(text, effectLabel)
+	return d
+}
+
+// LogAttrs returns the parts that d has, as the attributes of a log record.
+func (d Diagnosis) LogAttrs() []any {
+	if d.Effect == "" {
+		return []any{"cause", d.Problem}
+	}
+	return []any{"cause", d.Problem, "effect", d.Effect, "next_step", d.NextStep}
+}
+
+// An obstacle is a reason why the processes in a round cannot form a new cluster.
+type obstacle struct {
+	problem, remedy string
+	// subject tells obstacles apart whose problems read the same; see RecoveryCheck.
+	subject string
+}
+
+func (o obstacle) Error() string { return o.problem + ": " + o.remedy }
+
+// SilentRemedy says what to do about a listed address that does not answer. The machine must be
+// off first, because a process that is only cut off can go on granting locks when it is unlisted.
+const SilentRemedy = "start or reconnect the process at each silent address, or else make sure that its machine is off, " +
+	"and only then remove it from the seeds (in Kubernetes, `kubectl delete pod --force`)"
+
+// obstacle returns the first reason why the processes in r could not form a cluster once they have
+// retired. silent is r.Silent, or the part of it that the caller counts.
+func (r Round) obstacle(silent []string) (o obstacle, found bool) {
+	if len(silent) == 0 {
+		found = errors.As(r.checkParticipants(), &o)
+		return o, found
+	}
+	o = obstacle{problem: r.describeSilent(silent), remedy: SilentRemedy}
+	unresolved := r.listed().Unresolved
+	if slices.ContainsFunc(silent, func(seed string) bool { return slices.Contains(unresolved, seed) }) {
+		o.remedy = "correct Seeds or the DNS records, so that every process can resolve all of its seeds"
+	}
+	return o, true
+}
+
+const (
+	// CheckInterval is the time between the rounds of a RecoveryCheck.
+	CheckInterval = time.Minute
+	// lastingRounds is the number of consecutive rounds that must find an obstacle before it causes
+	// a warning. They span two minutes, which outlasts a restart and a stale DNS answer.
+	lastingRounds = 3
+)
+
+// A RecoveryCheck finds what would block the recovery of a cluster that still works. It applies
+// the checks of a recovery to a round, and decides nothing. The zero value is ready for use.
+//
+// It counts the rounds for each obstacle, and for each silent address, separately. Otherwise:
+//
+//  1. A rollout deletes a process every 20 seconds, and DNS lists each for another 30.
+//  2. No round is complete for as long as the rollout lasts.
+//  3. The cluster warns, although each address leaves the seeds without anybody's help.
+type RecoveryCheck struct {
+	rounds map[obstacle]int // the consecutive rounds that have found each obstacle of the last one
+}
+
+// ChecksRecovery reports whether node runs a RecoveryCheck. Only the voters of StorageGroup do, so
+// that the cost is linear in the number of processes. The others read Report.RecoveryWarnings.
+func (c *Catalog) ChecksRecovery(node NodeID, reports Reports) bool {
+	replica, _ := c.Groups[StorageGroup-1].In(reports[node].Store)
+	return replica.Voter && c.HasQuorum(reports)
+}
+
+// Observe takes the next round, and returns the value for Report.RecoveryWarnings.
+func (k *RecoveryCheck) Observe(r Round) (warnings []string) {
+	previous := k.rounds
+	k.rounds = map[obstacle]int{}
+	lasts := func(o obstacle) bool {
+		k.rounds[o] = previous[o] + 1
+		return k.rounds[o] >= lastingRounds
+	}
+
+	// A stopping process may finish its job for minutes, and its replacement may start only then.
+	r.Answers = slices.Clone(r.Answers)
+	for i := range r.Answers {
+		r.Answers[i].Report.Stopping = false
+	}
+
+	var silent []string
+	for _, address := range r.Silent() {
+		if lasts(obstacle{subject: address}) {
+			silent = append(silent, address)
+		}
+	}
+	if o, found := r.obstacle(silent); found && (len(silent) > 0 || lasts(o)) {
+		warnings = append(warnings, Diagnosis{
+			Problem:  o.problem,
+			Effect:   "if the cluster loses a majority of its data, this blocks the recovery, and locks stop until someone acts",
+			NextStep: o.remedy,
+		}.String())
+	}
+
+	// If all storage is persistent, the operator has chosen to recover by command.
+	expectsAutomatic := r.any(func(a Answer) bool { return a.Report.Ephemeral })
+	if reason := r.manualReason(); expectsAutomatic && reason != "" && lasts(obstacle{subject: reason}) {
+		warnings = append(warnings, describeManual(reason).String())
+	}
+	return warnings
+}
+
+// describeManual describes a result of Round.manualReason in a cluster with ephemeral storage.
+func describeManual(reason string) Diagnosis {
+	d := Diagnosis{
+		Problem: reason,
+		Effect:  "if the cluster loses a majority of its data, locks stop until someone runs `palisadectl recover`",
+	}
+	switch reason {
+	case reasonPersistent:
+		d.Problem = "some processes have ephemeral storage, and others persistent"
+		d.NextStep = "give all processes the same kind of storage"
+	case reasonRepairOff:
+		d.NextStep = "run `palisadectl auto-repair on`"
+	case reasonSizeOne:
+		d.NextStep = "set Size to the number of members in all processes"
+	}
+	return d
+}
+
+// recoveryWarnings returns the warnings of the first member that reports any. The members normally
+// find the same obstacles. Without a quorum, Decider.Outage has newer information.
+func (c *Catalog) recoveryWarnings(reports Reports) []string {
+	m, found := find(c.Members, func(m Member) bool { return len(reports[m.ID].RecoveryWarnings) > 0 })
+	if !found || !c.HasQuorum(reports) {
+		return nil
+	}
+	return reports[m.ID].RecoveryWarnings
+}

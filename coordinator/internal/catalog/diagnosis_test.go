@@ -1,0 +1,77 @@
+package catalog
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// Each case changes a round of the members 1, 2 and 3, and gets the number of that round.
+func TestRecoveryCheck_WarnsOfLastingObstacles(t *testing.T) {
+	const none = "^$"
+	list := func(r *Round, node int) { r.Lookup.Addresses = append(r.Lookup.Addresses, address(NodeID(node))) }
+	for name, tc := range map[string]struct {
+		want   string
+		change func(r *Round, c *Catalog, n int)
+	}{
+		"healthy":          {none, func(*Round, *Catalog, int) {}},
+		"silent address":   {"no answer from n9:1;.*machine is off", func(r *Round, _ *Catalog, _ int) { list(r, 9) }},
+		"unresolved seed":  {"typo:1.*correct Seeds", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Lookup.Unresolved = []string{"typo:1"} }},
+		"other size":       {"Size is 3 and 5", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Config.Size = 5 }},
+		"other MaxTTL":     {"MaxTTL is.*the same values", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Config.MaxTTL = time.Hour }},
+		"failed store":     {"node 2 at n2:1 has stopped using", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Report.Failed = true }},
+		"too few":          {"2 of the 3 processes", func(r *Round, c *Catalog, _ int) { *r = roundOf(c, 1, 2) }},
+		"mixed storage":    {"the same kind of storage", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Report.Ephemeral = false }},
+		"repair is off":    {"auto-repair on", func(_ *Round, c *Catalog, _ int) { c.AutoRepair.Disabled = true }},
+		"rollout":          {none, func(r *Round, _ *Catalog, n int) { list(r, 10+n/2) }},
+		"silent at times":  {none, func(r *Round, _ *Catalog, n int) { list(r, 10+n%2) }},
+		"restarts in turn": {none, func(r *Round, c *Catalog, n int) { *r = roundOf(c, 1, NodeID(2+n%2)) }},
+		"long last job":    {none, func(r *Round, _ *Catalog, _ int) { r.Answers[1].Report.Stopping = true }},
+		"silent address in a rollout": {"no answer from n9:1;", func(r *Round, _ *Catalog, n int) {
+			list(r, 9)
+			list(r, 10+n)
+		}},
+		"other groups in a rollout": {"Groups is 2 and 5", func(r *Round, _ *Catalog, n int) {
+			r.Answers[1].Config.Groups = 5
+			list(r, 10+n)
+		}},
+		"all have size 1": {"set Size to the number of members", func(r *Round, _ *Catalog, _ int) {
+			for i := range r.Answers {
+				r.Answers[i].Config.Size = 1
+			}
+		}},
+		"all are persistent": {none, func(r *Round, _ *Catalog, _ int) {
+			for i := range r.Answers {
+				r.Answers[i].Report.Ephemeral = false
+			}
+		}},
+	} {
+		var check RecoveryCheck
+		for n := range 6 {
+			c := clusterOf(t, 1, 2, 3)
+			r := roundOf(c, 1, 2, 3)
+			tc.change(&r, c, n)
+			want := tc.want
+			if n < 2 {
+				want = none
+			}
+			require.Regexp(t, want, strings.Join(check.Observe(r), "\n"), "%s, round %d", name, n)
+		}
+		require.Empty(t, check.Observe(roundOf(clusterOf(t, 1, 2, 3), 1, 2, 3)), "%s, once it has passed", name)
+	}
+}
+
+func TestRoundUptime_ChangesThreeTimes(t *testing.T) {
+	var reported []time.Duration
+	for uptime := time.Second; ; {
+		rounded, validFor := RoundUptime(uptime)
+		reported = append(reported, rounded)
+		if validFor > 24*time.Hour {
+			break
+		}
+		uptime += validFor
+	}
+	require.Equal(t, []time.Duration{0, time.Minute, 5 * time.Minute, time.Hour}, reported)
+}
