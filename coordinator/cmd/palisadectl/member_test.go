@@ -68,7 +68,7 @@ func TestMember_SparesAndNames(t *testing.T) {
 			require.NoError(t, controls[i].Kill())
 		}
 	}
-	awaitOutput(t, "status", exitUnavailable, `^palisadectl: no quorum in group 1, because the data of .* is lost or unreachable; no answer from .*palisadectl recover`)
+	awaitOutput(t, "status", exitUnavailable, `^palisadectl: no quorum in group 1, because the data of .* is lost or unreachable; no answer from .*\nEffect: .*palisadectl recover.*\nNext step: someone must act`)
 }
 
 func TestStatus_ShowsExchange(t *testing.T) {

@@ -188,7 +188,7 @@ func (r *run) checkSettled() {
 		}
 		return nil
 	})
-	r.countRepairs(r.checkPlacement(r.activeMembers()))
+	r.countRepairs(r.checkPlacement())
 	r.checkSharedLeaders()
 	for group := 1; group <= r.Groups; group++ {
 		r.eventually(fmt.Sprint("apply the same entries in group ", group), func(context.Context) error { return r.compareReplicas(group) })

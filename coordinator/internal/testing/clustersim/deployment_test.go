@@ -548,7 +548,7 @@ func (r *run) loseMajority(*node) effect {
 	if len(r.members) == 1 || r.avoidsLoss() {
 		return skipped
 	}
-	group := r.checkPlacement(r.activeMembers()).Groups[catalog.StorageGroup-1]
+	group := r.checkPlacement().Groups[catalog.StorageGroup-1]
 	voters := history.Shuffled(r.rng, votersAmong(group, r.members))
 	lost := voters[:len(voters)/2+1]
 	if len(voters) < len(r.members) && r.rng.IntN(2) == 0 {

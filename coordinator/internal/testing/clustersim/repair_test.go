@@ -32,9 +32,10 @@ func (n *node) failureDomain() string { return cmp.Or(n.zone, n.String()) }
 
 func (r *run) replicaCount() int { return min(r.size, cmp.Or(r.Replicas, maxMembers)) }
 
-// checkPlacement waits until all replicas are on the given members, and are spread and balanced
-// among them. It returns the state of the cluster at that time.
-func (r *run) checkPlacement(members []*node) (info admin.Cluster) {
+// checkPlacement waits until all replicas are on the running members, and are spread and balanced
+// among them. It returns the state of the cluster at that time. The members can change meanwhile,
+// because a spare in a better zone takes over.
+func (r *run) checkPlacement() (info admin.Cluster) {
 	r.eventually("place the replicas", func(ctx context.Context) (err error) {
 		info, err = admin.Describe(ctx, r.admin.process.Coordinator)
 		switch {
@@ -43,7 +44,7 @@ func (r *run) checkPlacement(members []*node) (info admin.Cluster) {
 		case info.Stale || len(info.Pending) > 0:
 			return fmt.Errorf("stale: %t, pending: %v", info.Stale, info.Pending)
 		}
-		return r.placementError(info, members)
+		return r.placementError(info, r.activeMembers())
 	})
 	return info
 }
@@ -130,7 +131,7 @@ func (r *run) failZone(n *node) effect {
 		return skipped
 	}
 	lost := slices.DeleteFunc(slices.Clone(r.members), func(m *node) bool { return m.zone != n.zone })
-	info := r.checkPlacement(r.activeMembers())
+	info := r.checkPlacement()
 	stops := stopsGroup(info, lost)
 	r.eventually(fmt.Sprintf("report whether the loss of %s stops a group (%t)", n.zone, stops), func(ctx context.Context) (err error) {
 		info, err = admin.Describe(ctx, r.admin.process.Coordinator)
@@ -156,7 +157,7 @@ func (r *run) stayDown(n *node) effect {
 	if r.size == 1 {
 		return skipped
 	}
-	r.checkPlacement(r.activeMembers())
+	r.checkPlacement()
 	r.cutPower([]*node{n})
 	r.awaitExchange([]*node{n})
 	return affects(n)
@@ -187,7 +188,7 @@ func (r *run) awaitExchange(lost []*node) {
 			}
 			return nil
 		})
-		r.checkPlacement(r.activeMembers())
+		r.checkPlacement()
 		r.reached.add("unreachable members exchanged", 1)
 		return
 	}
@@ -223,7 +224,7 @@ func (r *run) unmountVolumes(n *node) effect {
 	if r.rng.IntN(2) == 0 {
 		victims = append(victims, history.Pick(r.rng, without(r.members, n)...))
 	}
-	needed := stopsGroup(r.checkPlacement(r.activeMembers()), victims)
+	needed := stopsGroup(r.checkPlacement(), victims)
 	r.logf("  volumes of %v, needed for a quorum: %t", victims, needed)
 	temporary := map[*node]*node{}
 	for _, v := range victims {

@@ -91,7 +91,7 @@ func requireRecovering(t *testing.T, c *coordinator.Coordinator) {
 	_, err := c.TryAcquire(harness.Context(t), "key")
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
 	require.ErrorIs(t, c.Ready(), coordinator.ErrUnavailable)
-	require.Contains(t, fmt.Sprint(waitCluster(t, c, confirmed).Pending), "finish recovery")
+	require.Contains(t, fmt.Sprint(waitCluster(t, c, confirmed).Pending), "leases of an earlier cluster may still be valid")
 }
 
 // The holder's clock runs 5% slow and the members' clocks 5% fast. The only survivor
