@@ -91,7 +91,7 @@ func requireRecovering(t *testing.T, c *coordinator.Coordinator) {
 	_, err := c.TryAcquire(harness.Context(t), "key")
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
 	require.ErrorIs(t, c.Ready(), coordinator.ErrUnavailable)
-	require.Contains(t, fmt.Sprint(waitCluster(t, c, confirmed).Pending), "finish recovery")
+	require.Contains(t, fmt.Sprint(waitCluster(t, c, confirmed).Pending), "leases of an earlier cluster may still be valid")
 }
 
 // The holder's clock runs 5% slow and the members' clocks 5% fast. The only survivor
@@ -659,7 +659,7 @@ func TestRecovery_SparesExplainOutage(t *testing.T) {
 		time.Sleep(4 * time.Second)
 		client := d.connect()
 		time.Sleep(time.Second)
-		want := "the data of node-2, node-3, node-4 is lost or unreachable; no answer from " + silent.Address() + ".*locks return by themselves"
+		want := "the data of node-2, node-3, node-4 is lost or unreachable; no answer from " + silent.Address() + ".*someone must act"
 		for _, text := range []string{log.String(), spare.Status().Outage, client.Status().Outage, client.Ready().Error()} {
 			require.Regexp(t, want, text)
 		}
