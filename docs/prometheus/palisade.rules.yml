@@ -258,10 +258,10 @@ groups:
           summary: In {{ $labels.job }}, {{ $value }} groups will lose their quorum if another voter fails.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenosparevoters
 
-      # The delay lets a rollout end, and a spare in another zone take over.
+      # The members take up to three minutes to warn, so this fires within five of the cause.
       - alert: PalisadeAtRisk
         expr: max by (job) (palisade_cluster_warnings) > 0
-        for: 5m
+        for: 1m
         labels:
           severity: warning
         annotations:

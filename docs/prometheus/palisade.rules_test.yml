@@ -531,16 +531,16 @@ tests:
     interval: 1m
     input_series: # the first warning passes, and only a knows of the second
       - series: palisade_cluster_warnings{job="w", instance="a"}
-        values: 1x3 0x5 2x10
+        values: 1 0x8 2x10
       - series: palisade_cluster_warnings{job="w", instance="b"}
         values: 0x20
     alert_rule_test:
       - alertname: PalisadeAtRisk
-        eval_time: 3m
+        eval_time: 1m
       - alertname: PalisadeAtRisk
-        eval_time: 14m
+        eval_time: 10m
       - alertname: PalisadeAtRisk
-        eval_time: 15m
+        eval_time: 11m
         exp_alerts:
           - exp_labels: {job: w, severity: warning}
             exp_annotations:
