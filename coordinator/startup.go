@@ -125,7 +125,8 @@ func (c *Coordinator) watchStartup() {
 		}
 
 		health := c.health()
-		err := cmp.Or(c.readiness(func(cause error) error { return cause }), health.SeedsErr)
+		err := c.readiness(func(cause error) error { return cause })
+		err = cmp.Or(err, health.SeedsErr)
 		waited := time.Since(start).Round(time.Second)
 		switch {
 		case errors.Is(err, ErrClosed):

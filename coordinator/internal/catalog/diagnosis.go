@@ -127,12 +127,35 @@ func (k *RecoveryCheck) Observe(r Round) (warnings []string) {
 		}.String())
 	}
 
+	for _, a := range r.unlisted() {
+		if lasts(obstacle{subject: string(a.Report.Store)}) {
+			warnings = append(warnings, Diagnosis{
+				Problem:  "the seeds do not list " + a.label(),
+				Effect:   "during a partition, the listed processes can start a second cluster, and a key can have two holders",
+				NextStep: "make the seeds list every process (in Kubernetes, check the pod's labels and publishNotReadyAddresses)",
+			}.String())
+		}
+	}
+
 	// If all storage is persistent, the operator has chosen to recover by command.
 	expectsAutomatic := r.any(func(a Answer) bool { return a.Report.Ephemeral })
 	if reason := r.manualReason(); expectsAutomatic && reason != "" && lasts(obstacle{subject: reason}) {
 		warnings = append(warnings, describeManual(reason).String())
 	}
 	return warnings
+}
+
+// unlisted returns the processes on ephemeral storage that r has found only through a catalog. It
+// returns none if r is incomplete, because the seeds may list them at a silent address.
+func (r Round) unlisted() []Answer {
+	if len(r.Silent()) > 0 {
+		return nil
+	}
+	addresses := r.listed().Addresses
+	return slices.DeleteFunc(r.Processes(), func(process Answer) bool {
+		listed := r.any(func(a Answer) bool { return a.Node == process.Node && slices.Contains(addresses, a.At) })
+		return listed || !process.Report.Ephemeral
+	})
 }
 
 // describeManual describes a result of Round.manualReason in a cluster with ephemeral storage.

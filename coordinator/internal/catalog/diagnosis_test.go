@@ -19,6 +19,7 @@ func TestRecoveryCheck_WarnsOfLastingObstacles(t *testing.T) {
 		"healthy":          {none, func(*Round, *Catalog, int) {}},
 		"silent address":   {"no answer from n9:1;.*machine is off", func(r *Round, _ *Catalog, _ int) { list(r, 9) }},
 		"unresolved seed":  {"typo:1.*correct Seeds", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Lookup.Unresolved = []string{"typo:1"} }},
+		"unlisted member":  {"the seeds do not list node 3;.*two holders", func(r *Round, _ *Catalog, _ int) { r.Lookup.Addresses = r.Lookup.Addresses[:2] }},
 		"other size":       {"Size is 3 and 5", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Config.Size = 5 }},
 		"other MaxTTL":     {"MaxTTL is.*the same values", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Config.MaxTTL = time.Hour }},
 		"failed store":     {"node 2 at n2:1 has stopped using", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Report.Failed = true }},

@@ -189,6 +189,10 @@ func (d *Decider) Decide(r Round, self Answer) Decision {
 	case d.pending == CauseLost && r.continuesLoss(d.processes):
 	case inconclusive && consecutive:
 		return Decision{}
+	case inconclusive && d.last.IsZero():
+		// Processes that restart together answer before their first lookups have ended. The first
+		// round that shows something decides whether the stored progress counts.
+		return Decision{}
 	case decision.Retire != d.pending || !consecutive:
 		d.pending = decision.Retire
 		d.lasted = 0

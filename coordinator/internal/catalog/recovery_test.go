@@ -239,6 +239,9 @@ func TestDecide_KeepsProgress(t *testing.T) {
 		}
 		if tc.meanwhile.Answers == nil {
 			d = ResumeDecider(d.Loss())
+			first := roundOf(c, 1, 4, 5)
+			first.Answers[1].Lookup.Unresolved = []string{"peers:1"} // it has just restarted too
+			require.Zero(t, d.Decide(first.at(counted-1), self), name)
 		} else {
 			for second := int64(41); second < counted; second++ {
 				require.Zero(t, d.Decide(tc.meanwhile.at(second), self), name)

@@ -62,7 +62,7 @@ func (c *Catalog) spares(reports Reports) (spares []Member) {
 
 // canList reports whether the store that has sent r can become a member's.
 func (c *Catalog) canList(r Report) bool {
-	return r.Cluster == c.ID && !r.WasAdmitted && !r.Stopping && !r.Undialable && r.MachineVersion >= c.MachineVersion
+	return r.Cluster == c.ID && !r.WasAdmitted && !r.Stopping && !r.Undialable && !r.Unlisted && r.MachineVersion >= c.MachineVersion
 }
 
 // member returns the catalog's entry for the node that has sent r.

@@ -96,20 +96,16 @@ const unlistedAdvice = "if this lasts for more than a minute, check Seeds, " +
 //  3. The first two still have a quorum, so both clusters grant the same keys.
 func (r Round) checkSeeds(previous string) error {
 	self := r.Answers[0]
-	for _, seed := range sortedSet(r.Lookup.Unresolved) {
-		// If a process that has started has the same failure, this release has not caused it. The
-		// name server is down, or the seed is the name of one process that is.
-		shared := r.any(func(a Answer) bool { return a.Started && slices.Contains(a.Lookup.Unresolved, seed) })
-		if !shared {
-			return fmt.Errorf("cannot resolve the seed %s: %s", seed, unlistedAdvice)
-		}
-	}
-	if len(r.Lookup.Unresolved) > 0 {
-		return nil // the addresses are incomplete, and show nothing
+	addresses := sortedSet(r.Lookup.Addresses)
+	unresolved := sortedSet(r.Lookup.Unresolved)
+	// If each member has a seed of its own, the name of one that is gone may not resolve.
+	gone := min(len(r.Missing()), self.Config.Size-len(addresses))
+	namesGoneMembers := len(addresses) > 0 && len(unresolved) <= gone
+	if len(unresolved) > 0 && !namesGoneMembers {
+		return r.checkUnresolved(unresolved)
 	}
 
 	// The previous address counts, so that a rolling restart need not wait for a DNS cache.
-	addresses := sortedSet(r.Lookup.Addresses)
 	own := count(addresses, func(address string) bool { return r.leadsToAsker(address) || address == previous })
 	if own == 0 {
 		return fmt.Errorf("the seeds do not lead to this process: %s", unlistedAdvice)
@@ -121,7 +117,20 @@ func (r Round) checkSeeds(previous string) error {
 		needed = min(needed, 1)
 	}
 	if others := len(addresses) - own; others < needed {
-		return fmt.Errorf("the seeds lead to %d of %d processes: start the others, or check Seeds and Size", 1+others, self.Config.Size)
+		return fmt.Errorf("the seeds lead to %d of %d processes: start the others, "+
+			"or check Size and that Seeds lists all, including those of the previous release", 1+others, self.Config.Size)
+	}
+	return nil
+}
+
+// checkUnresolved returns an error for the first of the asker's unresolved seeds that may be
+// misspelled. If a process that has started cannot resolve it either, the name server is the cause.
+func (r Round) checkUnresolved(seeds []string) error {
+	for _, seed := range seeds {
+		shared := r.any(func(a Answer) bool { return a.Started && slices.Contains(a.Lookup.Unresolved, seed) })
+		if !shared {
+			return fmt.Errorf("cannot resolve the seed %s: %s", seed, unlistedAdvice)
+		}
 	}
 	return nil
 }

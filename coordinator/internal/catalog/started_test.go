@@ -146,6 +146,16 @@ func TestCheckStart(t *testing.T) {
 			run(1, 2, 3)
 			r.Lookup = Lookup{Unresolved: typo}
 		}},
+		"a seed for each member, and one is gone": {needsQuorum, func() {
+			restart()
+			run(1, 2)
+			r.Answers[1].Started = false
+			r.Lookup.Unresolved = typo
+		}},
+		"second seed misspelled while a member is down": {unresolved, func() {
+			run(1, 1, 2)
+			r.Lookup.Unresolved = typo
+		}},
 		"restart while DNS is down": {needsQuorum, func() {
 			restart()
 			run(1, 2, 3)

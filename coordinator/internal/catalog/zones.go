@@ -76,7 +76,8 @@ func (c *Catalog) spreadMembers(reports Reports, times Times) bool {
 		return false
 	}
 	spares := slices.DeleteFunc(c.spares(reports), func(spare Member) bool {
-		return spare.Zone == "" || reports[spare.ID].Draining || slices.Contains(c.ChosenLast, spare.ID)
+		r := reports[spare.ID]
+		return spare.Zone == "" || !r.isProven() || r.Draining || slices.Contains(c.ChosenLast, spare.ID)
 	})
 	slices.SortStableFunc(spares, func(a, b Member) int { return c.sharingZone(a.Zone, 0) - c.sharingZone(b.Zone, 0) })
 	for _, m := range c.Members {
@@ -98,10 +99,11 @@ func (c *Catalog) spreadMembers(reports Reports, times Times) bool {
 }
 
 // isSettled reports whether all replicas work, and no change or rollout is in progress. A process
-// that is stopping or not yet proven is the sign of a rollout, which moves the members anyway.
+// that is stopping, or a member that is not yet proven, is the sign of a rollout, which moves the
+// members anyway.
 func (c *Catalog) isSettled(reports Reports) bool {
-	for _, r := range reports {
-		if r.Stopping || !r.isProven() {
+	for node, r := range reports {
+		if r.Stopping || !r.isProven() && !c.IsSpare(node) {
 			return false
 		}
 	}

@@ -71,17 +71,14 @@ func (s *Seeds) Problem() error {
 func (s *Seeds) setProblem(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.problem != nil {
-		s.problem = err
-	}
+	s.problem = err
 }
 
-// SetStarted records that the process has started, so that its seeds need no further check.
+// SetStarted records that the process has started.
 func (s *Seeds) SetStarted() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.started = true
-	s.problem = nil
 }
 
 func (s *Seeds) setLookup(l catalog.Lookup) {
@@ -316,7 +313,10 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 // recordStartCheck records the result of catalog.Round.CheckStart for the latest round of s.
 func (g *Gate) recordStartCheck(s *series, round catalog.Round) {
 	check := round.CheckStart(g.previousAddress, protocol.ShowsStopped)
-	g.cfg.Seeds.setProblem(check.SeedsErr)
+	if g.cfg.Seeds.Problem() != nil {
+		g.cfg.Seeds.setProblem(check.SeedsErr)
+		g.cfg.OnChange()
+	}
 	switch {
 	case check.DownAfter == 0:
 		s.downSince = time.Time{}

@@ -90,7 +90,7 @@ func (in *incarnation) createParts() {
 	inbox := &catalogInbox{id: in.id, changed: changed}
 	in.reporter = &reporter{
 		cfg: cfg, id: in.id, raft: in.raft, changed: changed, address: in.host.address, stopping: &in.host.stopping, policies: in.host.policies,
-		opened: in.host.opened, progress: map[statemachine.GroupID]catalog.ReplicaReport{},
+		seeds: in.host.seeds, opened: in.host.opened, progress: map[statemachine.GroupID]catalog.ReplicaReport{},
 	}
 	clocks := clock.NewPeerClocks(cfg.Env.TokenClock)
 	raiser := &counterRaiser{log: in.log, id: in.id, raft: in.raft, clocks: clocks}

@@ -27,6 +27,7 @@ type reporter struct {
 	raft     *raftHandle
 	changed  *wait.Signal
 	address  *gossip.Address
+	seeds    *gossip.Seeds
 	stopping *atomic.Bool
 	policies *policyFile
 	opened   time.Time // of the Host, which outlasts its stores
@@ -99,6 +100,7 @@ func (rp *reporter) report() catalog.Report {
 	if s.Catalog == nil {
 		return r
 	}
+	r.Unlisted = r.Ephemeral && s.Catalog.IsSpare(s.Node) && rp.seeds.Problem() != nil
 	r.Cluster = s.Catalog.ID
 	r.Version = s.Catalog.Version
 	r.Generation = s.Catalog.Generation

@@ -62,7 +62,7 @@ func TestStarted_MistakeStopsRollout(t *testing.T) {
 				requireUndisturbed(t, d.pods[0].Coordinator(), func() {
 					updated := d.pods[2]
 					if storage == member.Ephemeral {
-						updated = d.create(3, release, logTo(&log))[0] // they must not vouch for each other
+						updated = d.create(4, release, logTo(&log))[0] // most of the pods agree with each other
 					} else {
 						updated.Restart(release, logTo(&log))
 					}
@@ -88,8 +88,10 @@ func TestStarted_ServiceOmitsUnreadyPods(t *testing.T) {
 			d := newDeployment(t)
 			d.add(running)
 			pod := d.AddNode().Coordinator()
+			d.kill(min(running, 1))
 			time.Sleep(stalledStart)
 			require.ErrorContains(t, pod.Started(), "publishNotReadyAddresses")
+			require.False(t, pod.Status().Member.Admitted, "a recovery would not find this voter")
 		})
 	}
 }
