@@ -59,7 +59,7 @@ func (c Cluster) Diagnose() Diagnosis {
 		}
 		reason := "recovering: a new cluster has replaced the previous one"
 		if c.Generation == 0 {
-			reason = "starting: the cluster is new, and cannot know whether it is the first"
+			reason = "starting: a new cluster waits before its first lock"
 		}
 		return Diagnosis{Health: Unavailable, Reason: reason, Effect: p.Blocked, NextStep: "wait, and keep the processes running"}
 	}
@@ -68,7 +68,7 @@ func (c Cluster) Diagnose() Diagnosis {
 			Health:   Degraded,
 			Reason:   reason,
 			Effect:   c.describeTolerance(),
-			NextStep: "stop no other member; if this lasts, repair or restart the affected one, or start a spare to replace it",
+			NextStep: "stop no other member; if this lasts, repair or restart the affected one, or make sure that a spare runs, which then replaces it",
 		}
 	}
 	if len(c.Warnings) > 0 {

@@ -137,7 +137,7 @@ type Config struct {
 	// Zone names the failure domain of this process, such as its machine, rack or availability zone:
 	// up to 253 letters, digits, '.', '_' or '-'. The cluster divides the members of each zone evenly
 	// among the sets that store the groups. If the loss of one zone would stop a group,
-	// admin.Describe warns, and a spare in a zone with fewer members takes over. Zone may change at a
+	// admin.Describe warns, and a spare in a zone without a member takes over. Zone may change at a
 	// restart. A member without one, the default, counts as a zone of its own.
 	Zone string
 

@@ -463,9 +463,9 @@ type Report struct {
 	RecoveryWarnings []string `cbor:"33,keyasint,omitzero" json:",omitzero"`
 	// Undialable is set by the receiver of a spare's report if it cannot reach the spare at Address.
 	Undialable bool `cbor:"30,keyasint,omitzero" json:",omitzero"`
-	// Unlisted is set by a spare on ephemeral storage until it has found itself in its seeds. It gets no
+	// NotInSeeds is set by a spare on ephemeral storage until it has found itself in its seeds. It gets no
 	// vote meanwhile, because the listed processes could recover the cluster without asking it.
-	Unlisted bool `cbor:"31,keyasint,omitzero" json:",omitzero"`
+	NotInSeeds bool `cbor:"31,keyasint,omitzero" json:",omitzero"`
 	// Failed is set if the node has stopped its replicas. It says so only in an Answer. To its peers it sends
 	// a rejection, which they turn into a report with no other field.
 	Failed bool `cbor:"25,keyasint,omitzero" json:",omitzero"`

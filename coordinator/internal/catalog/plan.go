@@ -50,7 +50,7 @@ const checkpointInterval = 5 * time.Second
 //  2. The wait is longer, so all processes exit and restart.
 //  3. Each restart begins the wait again, and no lock is ever granted.
 //
-// The progress falls when another cluster announces that it may yield.
+// The wait starts again if another cluster may yield, so a lower value is recorded at once.
 func (c *Catalog) recordWait(waited time.Duration) {
 	switch {
 	case waited >= c.Wait:

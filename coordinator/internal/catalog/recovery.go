@@ -19,7 +19,8 @@ import (
 // assumes that the seeds list every running process, at most RetireAfter late.
 
 const (
-	// RetireAfter is how long the complete rounds of a process must agree before it leaves its cluster by itself.
+	// RetireAfter is how long the rounds of a process must agree before it leaves its cluster by itself. The
+	// first and the last must be complete.
 	// One round is not enough:
 	//
 	//  1. A is cut off, and a rollout replaces B and C with D and E.
@@ -30,7 +31,7 @@ const (
 	RetireAfter = time.Minute
 
 	// maxRoundGap is the longest time between the ends of two rounds that count as consecutive. A process
-	// that was paused for a minute has not seen what happened in that minute.
+	// that was paused for a minute has not seen what happened in that minute, so that time never counts.
 	maxRoundGap = RetireAfter / 2
 )
 
@@ -135,9 +136,9 @@ type Decision struct {
 	Join   *Catalog    // the cluster in which the process continues, or nil
 }
 
-// A Loss is the progress of a process towards retiring from a lost cluster. The process stores it,
+// RetireProgress is the progress of a process towards retiring from a lost cluster. The process stores it,
 // because a program that exits after a minute without a lock would otherwise never retire.
-type Loss struct {
+type RetireProgress struct {
 	// Lasted is how much of RetireAfter has passed, rounded down to a multiple of checkpointInterval.
 	Lasted time.Duration
 	// Processes holds the node at each address of the last complete round.
@@ -150,21 +151,21 @@ type Decider struct {
 	pending   RetireCause       // what the latest rounds have agreed on
 	lasted    time.Duration     // from the end of the first of them until last, without pauses
 	last      time.Time         // the end of the last of them
-	processes map[string]NodeID // see Loss.Processes
+	processes map[string]NodeID // see RetireProgress.Processes
 	mayYield  bool              // see MayYield
 }
 
-// ResumeDecider returns the Decider of a process that has stored loss, and has then restarted.
-func ResumeDecider(loss Loss) Decider {
-	return Decider{pending: CauseLost, lasted: loss.Lasted, processes: loss.Processes}
+// ResumeDecider returns the Decider of a process that has stored p, and has then restarted.
+func ResumeDecider(p RetireProgress) Decider {
+	return Decider{pending: CauseLost, lasted: p.Lasted, processes: p.Processes}
 }
 
-// Loss returns the progress to store, which is the zero value until the first checkpoint.
-func (d *Decider) Loss() Loss {
+// Progress returns the progress to store, which is the zero value until the first checkpoint.
+func (d *Decider) Progress() RetireProgress {
 	if d.pending != CauseLost || d.lasted < checkpointInterval {
-		return Loss{}
+		return RetireProgress{}
 	}
-	return Loss{Lasted: min(d.lasted, RetireAfter).Truncate(checkpointInterval), Processes: d.processes}
+	return RetireProgress{Lasted: min(d.lasted, RetireAfter).Truncate(checkpointInterval), Processes: d.processes}
 }
 
 // Pending reports whether the process may retire after its next rounds, and so must go on making them.
@@ -185,13 +186,13 @@ func (d *Decider) Decide(r Round, self Answer) Decision {
 	// either way counts as not made.
 	mayRetire := len(r.whole()) == 0 || d.mayYield
 	inconclusive := decision == Decision{} && len(r.Silent()) > 0 && mayRetire
+	// Processes that restart together answer before their first lookups have ended. So after a restart,
+	// the first round that shows something decides whether the stored progress counts.
+	restarted := d.last.IsZero()
 	switch {
 	case d.pending == CauseLost && r.continuesLoss(d.processes):
-	case inconclusive && consecutive:
-		return Decision{}
-	case inconclusive && d.last.IsZero():
-		// Processes that restart together answer before their first lookups have ended. The first
-		// round that shows something decides whether the stored progress counts.
+		// The progress stays.
+	case inconclusive && (consecutive || restarted):
 		return Decision{}
 	case decision.Retire != d.pending || !consecutive:
 		d.pending = decision.Retire
@@ -210,8 +211,8 @@ func (d *Decider) Decide(r Round, self Answer) Decision {
 	// starts again. Otherwise the members of the other could restart, forget the announcement, and
 	// resume a wait that is nearly over.
 	awaitsReset := decision.Retire == CauseYield && decision.Join.Waited > 0 && self.Catalog.ReachesQuorum(self.Report)
-	beforeLookup := d.lasted - r.Ended.Sub(r.Began)
-	if atOnce || beforeLookup >= RetireAfter && !awaitsReset {
+	lastedAtLookup := d.lasted - r.Ended.Sub(r.Began)
+	if atOnce || lastedAtLookup >= RetireAfter && !awaitsReset {
 		return decision
 	}
 	return Decision{}
@@ -435,6 +436,9 @@ func (d *Decider) diagnose(r Round, loss string) Diagnosis {
 	case blocked:
 		diagnosis.Effect = fmt.Sprintf("locks have stopped, and the recovery is blocked; once it can begin, it takes at most about %v", remaining)
 		diagnosis.NextStep = "someone must act, unless this passes within a minute: " + o.remedy
+		if o.remedy == SilentRemedy {
+			diagnosis.NextStep += ", or name it with `palisadectl recover --stopped`; a recovery also needs Size running processes"
+		}
 	default:
 		diagnosis.Effect = fmt.Sprintf("the cluster recovers by itself, and locks return in about %v", remaining)
 		diagnosis.NextStep = "wait, and keep the processes running"

@@ -238,7 +238,7 @@ func TestDecide_KeepsProgress(t *testing.T) {
 			require.Zero(t, d.Decide(lost.at(second), self), name)
 		}
 		if tc.meanwhile.Answers == nil {
-			d = ResumeDecider(d.Loss())
+			d = ResumeDecider(d.Progress())
 			first := roundOf(c, 1, 4, 5)
 			first.Answers[1].Lookup.Unresolved = []string{"peers:1"} // it has just restarted too
 			require.Zero(t, d.Decide(first.at(counted-1), self), name)

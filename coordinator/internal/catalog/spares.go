@@ -62,7 +62,7 @@ func (c *Catalog) spares(reports Reports) (spares []Member) {
 
 // canList reports whether the store that has sent r can become a member's.
 func (c *Catalog) canList(r Report) bool {
-	return r.Cluster == c.ID && !r.WasAdmitted && !r.Stopping && !r.Undialable && !r.Unlisted && r.MachineVersion >= c.MachineVersion
+	return r.Cluster == c.ID && !r.WasAdmitted && !r.Stopping && !r.Undialable && !r.NotInSeeds && r.MachineVersion >= c.MachineVersion
 }
 
 // member returns the catalog's entry for the node that has sent r.
@@ -90,8 +90,10 @@ func (c *Catalog) sharingZone(zone string, except NodeID) int {
 //  1. A rollout starts D and E from a release that dies after 20 seconds. It stops A and B.
 //  2. D and E replace A and B, although spares of the old release are running.
 //  3. D and E die, and with them the quorum.
+//
+// Of two proven spares in equally good zones, the older is better, in case the release dies later.
 func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) {
-	if i := slices.IndexFunc(c.Members, func(m Member) bool { return c.hasReturned(m, reports) }); i >= 0 {
+	if i := slices.IndexFunc(c.Members, func(m Member) bool { return c.canReinstate(m, reports) }); i >= 0 {
 		c.Members[i].Exchange = ""
 		c.Members[i].SharesZone = false
 		return c.Members[i], true
@@ -142,8 +144,8 @@ func falseFirst(a, b bool) int {
 	return 1
 }
 
-// hasReturned reports whether m is being exchanged for a reason that has passed, or only for its zone.
-func (c *Catalog) hasReturned(m Member, reports Reports) bool {
+// canReinstate reports whether m is being exchanged for a reason that has passed, or only for its zone.
+func (c *Catalog) canReinstate(m Member, reports Reports) bool {
 	wanted := !m.Leaving && !m.Stopping && !m.Unwanted
 	return m.Exchange != "" && wanted && reports.Running(m) && reports[m.ID].MachineVersion >= c.MachineVersion
 }
@@ -231,7 +233,7 @@ func (c *Catalog) cancelForReturned(reports Reports, times Times) {
 		if m.SharesZone {
 			continue // it was never away
 		}
-		if !c.hasReturned(m, reports) || c.hasReplica(m.ID, func(r Replica) bool { return r.Leaving }) {
+		if !c.canReinstate(m, reports) || c.hasReplica(m.ID, func(r Replica) bool { return r.Leaving }) {
 			continue
 		}
 		successor, ok := find(c.candidates(), func(other Member) bool {
@@ -287,8 +289,8 @@ func (c *Catalog) chooseLast(node NodeID) {
 	c.ChosenLast = append(others[max(0, len(others)+1-maxChosenLast):], node)
 }
 
-// sizeWarnings warns if there are too few processes for Size, or if spares suggest that a sole
-// member could be replaced.
+// sizeWarnings warns if there are too few processes for Size, or if a sole member on ephemeral
+// storage has spares, to which it cannot hand over.
 func (c *Catalog) sizeWarnings(reports Reports) []string {
 	members := c.candidates()
 	spares := c.spares(reports)

@@ -39,17 +39,18 @@ type StartCheck struct {
 }
 
 // CheckStart judges the node that has made r. previous is its address before it restarted as a
-// member, or "". stopped reports whether an error in r.Errors shows that no voter works there.
-func (r Round) CheckStart(previous string, stopped func(error) bool) StartCheck {
+// member, or "". unavailable reports whether an error in r.Errors shows that no voter works there.
+func (r Round) CheckStart(previous string, unavailable func(error) bool) StartCheck {
 	self := r.Answers[0]
 	check := StartCheck{SeedsErr: r.checkSeeds(previous)}
 
 	// A process that has reached itself at its seeds has a valid certificate, and can be found.
 	reached := count(r.Lookup.Addresses, r.leadsToAsker)
 	// A StatefulSet with the policy OrderedReady creates its second pod only when the first has
-	// started, so the seeds cannot lead to any other yet. The same seeds could hide a running cluster
-	// only from a process that has no catalog, and only a rollout on ephemeral storage creates those.
-	isFirst := reached == len(r.Lookup.Addresses) && (self.Remembered() != nil || !self.Report.Ephemeral)
+	// started, so the seeds cannot lead to any other yet. A process with a catalog would find a running
+	// cluster through that, and one with an empty volume is taken to be part of a first deployment.
+	firstDeployment := !self.Report.Ephemeral && len(r.Lookup.Unresolved) == 0
+	isFirst := reached == len(r.Lookup.Addresses) && (self.Remembered() != nil || firstDeployment)
 	if reached == 0 || check.SeedsErr != nil && !isFirst {
 		return check
 	}
@@ -57,7 +58,7 @@ func (r Round) CheckStart(previous string, stopped func(error) bool) StartCheck 
 	// A timeout or a rejected handshake may be the fault of this process, and hide a voter.
 	silent := r.Silent()
 	unexplained := count(r.listed().Addresses, func(address string) bool {
-		return slices.Contains(silent, address) && !stopped(r.Errors[address])
+		return slices.Contains(silent, address) && !unavailable(r.Errors[address])
 	})
 	clusters := r.clusters()
 	voters := min(self.Config.Size, cmp.Or(self.Config.Replicas, MaxReplicas))
@@ -97,12 +98,11 @@ const unlistedAdvice = "if this lasts for more than a minute, check Seeds, " +
 func (r Round) checkSeeds(previous string) error {
 	self := r.Answers[0]
 	addresses := sortedSet(r.Lookup.Addresses)
-	unresolved := sortedSet(r.Lookup.Unresolved)
-	// If each member has a seed of its own, the name of one that is gone may not resolve.
-	gone := min(len(r.Missing()), self.Config.Size-len(addresses))
-	namesGoneMembers := len(addresses) > 0 && len(unresolved) <= gone
-	if len(unresolved) > 0 && !namesGoneMembers {
-		return r.checkUnresolved(unresolved)
+	if err := r.checkUnresolved(); err != nil {
+		return err
+	}
+	if len(addresses) == 0 && len(r.Lookup.Unresolved) > 0 {
+		return nil // the name server is down, which must not keep a restarted process out of service
 	}
 
 	// The previous address counts, so that a rolling restart need not wait for a DNS cache.
@@ -123,11 +123,21 @@ func (r Round) checkSeeds(previous string) error {
 	return nil
 }
 
-// checkUnresolved returns an error for the first of the asker's unresolved seeds that may be
-// misspelled. If a process that has started cannot resolve it either, the name server is the cause.
-func (r Round) checkUnresolved(seeds []string) error {
-	for _, seed := range seeds {
-		shared := r.any(func(a Answer) bool { return a.Started && slices.Contains(a.Lookup.Unresolved, seed) })
+// checkUnresolved returns an error if the asker cannot resolve a seed, and it may be misspelled.
+func (r Round) checkUnresolved() error {
+	self := r.Answers[0]
+	// If each member has a seed of its own, the name of one that is gone may not resolve. So allow one
+	// unresolved seed for each missing member, as long as the total does not exceed Size.
+	resolved := len(r.Lookup.Addresses)
+	allowed := min(len(r.Missing()), self.Config.Size-resolved)
+	if resolved > 0 && len(r.Lookup.Unresolved) <= allowed {
+		return nil
+	}
+	for _, seed := range sortedSet(r.Lookup.Unresolved) {
+		// If another process has started and cannot resolve it either, this release is not the cause.
+		shared := r.any(func(a Answer) bool {
+			return a.Node != self.Node && a.Started && slices.Contains(a.Lookup.Unresolved, seed)
+		})
 		if !shared {
 			return fmt.Errorf("cannot resolve the seed %s: %s", seed, unlistedAdvice)
 		}

@@ -76,6 +76,20 @@ func TestCheckStart(t *testing.T) {
 			restart()
 			r.Lookup.Unresolved = typo
 		}},
+		"new machine, and the other seeds are misspelled": {unresolved, func() {
+			r.Answers[0].Report.Ephemeral = false
+			r.Lookup.Unresolved = typo
+		}},
+		"only itself has started with the seed": {unresolved, func() {
+			r.Lookup.Unresolved = typo
+			r.Answers[0].Lookup = r.Lookup
+			r.Answers[0].Started = true
+		}},
+		"one seed fails everywhere, and the others omit it": {unlisted, func() {
+			r.Lookup = Lookup{Unresolved: typo}
+			run(1, 1, 2, 3)
+			r.Answers[1].Lookup.Unresolved = typo
+		}},
 		"one member is down": {needsQuorum, func() {
 			run(1, 1, 2)
 			fail(refused, 3)

@@ -61,7 +61,7 @@ func (c *Catalog) dependsOn(zone string) (groups int, members []NodeID) {
 }
 
 // spreadMembers exchanges one member of a zone whose loss would stop a group for a spare in a zone
-// with fewer members, and reports whether it did. Without it:
+// with at least two members fewer, and reports whether it did. Without it:
 //
 //  1. A, B and C run on three machines, each of which is a zone. C's machine is drained, and its
 //     successor starts beside A.
@@ -124,14 +124,14 @@ func (c *Catalog) zoneWarnings() (warnings []string) {
 		return nil
 	}
 	remedy := "run processes in at least three zones (on three machines, if each is a zone); " +
-		"a spare in another zone takes over after a minute, or else move one of these members there"
+		"a spare in a zone without a member takes over after a minute, or else move one of these members there"
 	if c.AutoRepair.Disabled {
 		remedy = "run `palisadectl auto-repair on`, and " + remedy
 	}
 	for _, zone := range slices.Compact(slices.Sorted(maps.Values(zones))) {
 		if stopped, members := c.dependsOn(zone); stopped > 0 {
 			warnings = append(warnings, Diagnosis{
-				Problem:  fmt.Sprintf("too many members (%s) run in the same failure domain, %s", c.Label(members...), zone),
+				Problem:  fmt.Sprintf("too many members (%s) run in the same zone, %s", c.Label(members...), zone),
 				Effect:   fmt.Sprintf("the loss of zone %s would stop the locks of %d of %d groups", zone, stopped, len(c.Groups)),
 				NextStep: remedy,
 			}.String())

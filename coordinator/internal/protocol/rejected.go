@@ -70,11 +70,11 @@ func RejectsWorkingPeer(err error) bool {
 	return true
 }
 
-// ShowsStopped reports whether the error of a dial shows that no member works at the address. A
+// ShowsUnavailable reports whether the error of a dial shows that no member works at the address. A
 // timeout or an untrusted certificate does not, because the dialing process may be the cause.
 //
 // A firewall or a wrong port can refuse a connection too, so no decision about leases may rely on this.
-func ShowsStopped(err error) bool {
+func ShowsUnavailable(err error) bool {
 	var (
 		invalid  x509.CertificateInvalidError
 		rejected *transport.RejectedError

@@ -9,7 +9,7 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-func TestShowsStopped(t *testing.T) {
+func TestShowsUnavailable(t *testing.T) {
 	untrusted := func(cause error) error { return &transport.RejectedError{Code: transport.CodeCertificate, Err: cause} }
 	for name, tc := range map[string]struct {
 		want bool
@@ -26,6 +26,6 @@ func TestShowsStopped(t *testing.T) {
 		"another CA":                {false, untrusted(x509.UnknownAuthorityError{})},
 		"own certificate rejected":  {false, &transport.RejectedError{ByPeer: true, Code: transport.CodeCertificate}},
 	} {
-		assert.Equal(t, tc.want, ShowsStopped(tc.err), name)
+		assert.Equal(t, tc.want, ShowsUnavailable(tc.err), name)
 	}
 }

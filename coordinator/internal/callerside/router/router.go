@@ -475,7 +475,7 @@ func (r *Router) Peers() (peers []protocol.Peer) {
 }
 
 // FoundDown reports whether the last attempt to make a first connection has shown that the cluster is
-// down: at most addresses of the seeds, no process listens, or one reports an outage. A rejected
+// down: at a majority of the addresses, no process listens, or one reports an outage. A rejected
 // handshake outweighs those, because new members with this client's wrong CA report an outage too.
 func (r *Router) FoundDown() bool {
 	r.mu.Lock()
@@ -820,19 +820,19 @@ func (r *Router) dialSeeds(done func() bool) {
 	r.seeds = failed
 	r.rejected = nil
 	rejections := 0
-	stopped := 0
+	unavailable := 0
 	mayBeAtFault := false
 	for _, err := range failed {
 		if errors.Is(err, transport.ErrRejected) {
 			rejections++
 		}
-		if protocol.ShowsStopped(err) {
-			stopped++
+		if protocol.ShowsUnavailable(err) {
+			unavailable++
 		} else if errors.Is(err, transport.ErrRejected) {
 			mayBeAtFault = true
 		}
 	}
-	r.foundDown = !r.Connected() && !mayBeAtFault && stopped >= catalog.Quorum(len(failed))
+	r.foundDown = !r.Connected() && !mayBeAtFault && unavailable >= catalog.Quorum(len(failed))
 	if !r.Connected() && rejections > 0 && 2*rejections >= len(failed) {
 		r.rejected = ErrRejected
 	}

@@ -99,8 +99,8 @@ type State struct {
 	// SupersededBy is the catalog of a cluster to which that of Catalog has yielded. The next Open or
 	// Reopen creates a store in that cluster.
 	SupersededBy *catalog.Catalog `json:"superseded_by,omitzero"`
-	// Loss is set while the node finds its cluster lost, and has not retired yet.
-	Loss catalog.Loss `json:"loss,omitzero"`
+	// Retiring is set while the node finds its cluster lost, and has not retired yet.
+	Retiring catalog.RetireProgress `json:"retiring,omitzero"`
 	// Retired is set from the time that the node retires a store until the next store has a catalog.
 	Retired *catalog.Retirement `json:"retired,omitzero"`
 	// Counter is the highest token counter of the stores that the node has retired.

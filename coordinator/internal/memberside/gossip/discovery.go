@@ -223,8 +223,8 @@ func (g *Gate) watchSeeds() {
 		checked  time.Time // when the seeds were last checked for unknown processes
 		electing bool      // a group could not commit at the previous check
 	)
-	if loss := g.cfg.Identity.State().Loss; loss.Lasted > 0 {
-		current = &series{decider: catalog.ResumeDecider(loss)}
+	if progress := g.cfg.Identity.State().Retiring; progress.Lasted > 0 {
+		current = &series{decider: catalog.ResumeDecider(progress)}
 	}
 	for g.ctx.Err() == nil {
 		began := time.Now()
@@ -286,7 +286,7 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 		return round
 	}
 	g.recordStartCheck(s, round)
-	g.storeLoss(s.decider.Loss())
+	g.storeProgress(s.decider.Progress())
 	var problem error
 	if self.Catalog == nil && decision.Join == nil {
 		g.cfg.Seeds.expirePromise(round.Began)
@@ -312,7 +312,7 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 
 // recordStartCheck records the result of catalog.Round.CheckStart for the latest round of s.
 func (g *Gate) recordStartCheck(s *series, round catalog.Round) {
-	check := round.CheckStart(g.previousAddress, protocol.ShowsStopped)
+	check := round.CheckStart(g.previousAddress, protocol.ShowsUnavailable)
 	if g.cfg.Seeds.Problem() != nil {
 		g.cfg.Seeds.setProblem(check.SeedsErr)
 		g.cfg.OnChange()
@@ -330,14 +330,14 @@ func (g *Gate) recordStartCheck(s *series, round catalog.Round) {
 // FoundDown reports whether the rounds have ever shown that the process may start without a quorum.
 func (g *Gate) FoundDown() bool { return g.foundDown.Load() }
 
-// storeLoss stores loss if it has changed. If that fails, the next round tries again.
-func (g *Gate) storeLoss(loss catalog.Loss) {
-	stored := g.cfg.Identity.State().Loss
-	if loss.Lasted == stored.Lasted && maps.Equal(loss.Processes, stored.Processes) {
+// storeProgress stores progress if it has changed. If that fails, the next round tries again.
+func (g *Gate) storeProgress(progress catalog.RetireProgress) {
+	stored := g.cfg.Identity.State().Retiring
+	if progress.Lasted == stored.Lasted && maps.Equal(progress.Processes, stored.Processes) {
 		return
 	}
 	_ = g.cfg.Identity.Update(func(s *datadir.State) bool {
-		s.Loss = loss
+		s.Retiring = progress
 		return true
 	})
 }

@@ -183,11 +183,7 @@ func (cs *catalogStore) logChanges(old, s datadir.State) {
 		cs.log.Info("joined the cluster", "cluster_id", s.Catalog.ID.String())
 	}
 	if old.Catalog.Wait > s.Catalog.Wait {
-		if s.Catalog.Generation == 0 {
-			cs.log.Info("the cluster has started; granting locks")
-		} else {
-			cs.log.Info("recovery wait ended; granting locks")
-		}
+		cs.log.Info("the wait has ended; granting locks")
 	}
 }
 

@@ -399,9 +399,10 @@ func (h *Host) WaitHandover(ctx context.Context) error {
 		in.gate.AddApplicants(reports, func(node catalog.NodeID) bool { return reports[node].Store == "" })
 		problem := c.HandoverProblem(h.cfg.Node, reports)
 		// A lost cluster cannot replace this node. If the node stayed until it was killed, its address
-		// could be silent just when the others are due to retire. It does stay for the first checkpoint
-		// of the loss, by which the others have begun their minute; see catalog.Round.continuesLoss.
-		lost := in.id.State().Loss.Lasted > 0 && !c.HasQuorum(reports)
+		// could be silent just when the others are due to retire. It does stay until it has stored some
+		// progress, which takes 5 seconds. The others have then begun to count catalog.RetireAfter too, and
+		// go on while its address is silent; see catalog.Round.continuesLoss.
+		lost := in.id.State().Retiring.Lasted > 0 && !c.HasQuorum(reports)
 		if stopped := in.loops.ctx.Err() != nil; stopped || lost || problem == "" {
 			break
 		}

@@ -100,7 +100,7 @@ func (rp *reporter) report() catalog.Report {
 	if s.Catalog == nil {
 		return r
 	}
-	r.Unlisted = r.Ephemeral && s.Catalog.IsSpare(s.Node) && rp.seeds.Problem() != nil
+	r.NotInSeeds = r.Ephemeral && s.Catalog.IsSpare(s.Node) && rp.seeds.Problem() != nil
 	r.Cluster = s.Catalog.ID
 	r.Version = s.Catalog.Version
 	r.Generation = s.Catalog.Generation

@@ -24,7 +24,7 @@ type coverage struct {
 var loggedPaths = []string{
 	"node is much slower than its peers",
 	"low disk space; transferring leadership",
-	"recovery wait ended",
+	"the wait has ended",
 	"sent snapshot",
 	conflictMessage,
 }
