@@ -285,7 +285,8 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 	if g.ctx.Err() != nil {
 		return round
 	}
-	g.recordStartCheck(s, round)
+	check := round.CheckStart(g.previousAddress, protocol.ShowsUnavailable)
+	g.recordStartCheck(s, check, round.Ended)
 	g.storeProgress(s.decider.Progress())
 	var problem error
 	if self.Catalog == nil && decision.Join == nil {
@@ -298,6 +299,11 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 		return round
 	}
 	outage := s.decider.Outage(round)
+	// A member that restarts with the wrong CA finds no other store. It must not advise a recovery.
+	isRejection := func(address string) bool { return errors.Is(round.Errors[address], transport.ErrRejected) }
+	if check.DownAfter == 0 && slices.ContainsFunc(round.Silent(), isRejection) {
+		outage = ""
+	}
 	g.setFindings(round, outage, problem)
 	// The countdown alone is no reason for another record. A new Decider has none.
 	state := new(catalog.Decider).Outage(round)
@@ -310,9 +316,8 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 	return round
 }
 
-// recordStartCheck records the result of catalog.Round.CheckStart for the latest round of s.
-func (g *Gate) recordStartCheck(s *series, round catalog.Round) {
-	check := round.CheckStart(g.previousAddress, protocol.ShowsUnavailable)
+// recordStartCheck records the check of the latest round of s, which has ended at the given time.
+func (g *Gate) recordStartCheck(s *series, check catalog.StartCheck, ended time.Time) {
 	if g.cfg.Seeds.Problem() != nil {
 		g.cfg.Seeds.setProblem(check.SeedsErr)
 		g.cfg.OnChange()
@@ -321,8 +326,8 @@ func (g *Gate) recordStartCheck(s *series, round catalog.Round) {
 	case check.DownAfter == 0:
 		s.downSince = time.Time{}
 	case s.downSince.IsZero():
-		s.downSince = round.Ended
-	case round.Ended.Sub(s.downSince) >= check.DownAfter:
+		s.downSince = ended
+	case ended.Sub(s.downSince) >= check.DownAfter:
 		g.foundDown.Store(true)
 	}
 }

@@ -74,6 +74,7 @@ func TestStarted_MistakeStopsRollout(t *testing.T) {
 					})
 					time.Sleep(stalledStart)
 					require.ErrorContains(t, updated.Coordinator().Started(), cause)
+					require.Empty(t, updated.Status().Outage, "the cluster works")
 					require.Regexp(t, "waiting for the cluster.*"+cause, log.String())
 					require.ErrorContains(t, client.Coordinator().Started(), cause)
 				})
