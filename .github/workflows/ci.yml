@@ -46,6 +46,7 @@ jobs:
         uses: helm/kind-action@v1
         with:
           cluster_name: kind
+          config: internal/deploytest/testdata/kind.yaml
       - run: bash .ci/run ${{ matrix.step }}
         env:
           PUSH: kind load docker-image

@@ -26,4 +26,4 @@ secretGenerator:
     options: {disableNameSuffixHash: true}
 
 # Any of these can be added:
-# components: [statefulset, cert-manager, prometheus]
+# components: [ephemeral, single-node, cert-manager, prometheus]

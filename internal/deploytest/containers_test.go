@@ -3,15 +3,15 @@
 package deploytest
 
 import (
-	"cmp"
 	"crypto/rand"
+	"encoding/json"
 	"flag"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -29,15 +29,24 @@ var (
 	containers = flag.Bool("containers", false, "run containers, with the current Docker daemon and kubectl context")
 	repository = flag.String("repository", "localhost/ledger", "`name` of the image to build, without a tag")
 	push       = flag.String("push", "docker push", "shell `command` that makes an image available to the nodes; the image is appended")
+	prebuilt   = flag.String("image", "", "`name` of an image with service, palisadectl and load that the nodes have; by default, one is built")
+	undoAfter  = flag.Duration("undo-after", 3*time.Minute, "how long a bad release stays before it is undone")
 )
 
 const (
-	// rolloutTimeout allows for pods that become ready only after a minute without a quorum.
 	rolloutTimeout = "--timeout=8m"
 	// maxPauseSeconds is the longest time without a grant that the rollout of a StatefulSet may cause.
 	maxPauseSeconds = 3.0
-	// maxHealSeconds is the longest time without a grant while the listed pods run.
-	maxHealSeconds = 150.0
+	// maxOutage is the longest time from a failure, or from the action that corrects it, until the
+	// leader writes again.
+	maxOutage = 240 * time.Second
+
+	// controlPlaneLabel marks the node that runs the database and the load program. No test drains
+	// or stops it.
+	controlPlaneLabel = "node-role.kubernetes.io/control-plane"
+
+	// allowOutage is the flag of the load program for a change that may end all leases.
+	allowOutage = "-outage"
 
 	// smallResources replaces the requests of a container. With no request at all, its pod would be in the class
 	// BestEffort, whose pods together get less CPU time on a busy node than one load program. Members would then
@@ -63,6 +72,18 @@ const (
       - {op: remove, path: /spec/template/spec/containers/0/readinessProbe}
       - {op: replace, path: /spec/template/spec/terminationGracePeriodSeconds, value: 1}
 `
+)
+
+// A storage is a variant of the manifests.
+type storage struct {
+	name     string
+	workload string
+	overlay  string // the line of the overlay that selects it
+}
+
+var (
+	volumes   = storage{name: "Volumes", workload: "statefulset/ledger"}
+	ephemeral = storage{name: "Ephemeral", workload: "deployment/ledger", overlay: "components: [ephemeral]\n"}
 )
 
 func requireContainers(t *testing.T) {
@@ -98,8 +119,11 @@ func TestContainers_Compose(t *testing.T) {
 	})
 }
 
-func TestContainers_Kubernetes(t *testing.T) {
-	requireContainers(t)
+// buildImage returns the name of an image that the nodes can run.
+func buildImage(t *testing.T) string {
+	if *prebuilt != "" {
+		return *prebuilt
+	}
 	arch := run(t, exec.Command("kubectl", "get", "nodes", "-o", "jsonpath={.items[0].status.nodeInfo.architecture}"))
 	image := *repository + ":" + uniqueName()
 	run(t, exec.Command("docker", "build", "--platform=linux/"+arch, "-f", deployDir+"/Dockerfile", "--build-arg=MAIN=examples/service", "-t", image, repoDir))
@@ -109,31 +133,43 @@ func TestContainers_Kubernetes(t *testing.T) {
 	writeFile(t, filepath.Join(dir, "Dockerfile"), "FROM "+image+"\nCOPY load /usr/local/bin/\n")
 	run(t, exec.Command("docker", "build", "--platform=linux/"+arch, "-t", image, dir))
 	run(t, exec.Command("sh", "-c", *push+" "+image))
-
-	for name, test := range map[string]func(*namespace){
-		"Deployment":   testDeployment,
-		"AddsPalisade": testAddsPalisade,
-		"SlowJob":      testSlowJob,
-		"BadRelease":   testBadRelease,
-		"CrashLoop":    testCrashLoop,
-		"LostPods":     testLostPods,
-		"StatefulSet":  testStatefulSet,
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			test(newNamespace(t, image))
-		})
-	}
+	return image
 }
 
-func testDeployment(n *namespace) {
+func TestContainers_Kubernetes(t *testing.T) {
+	requireContainers(t)
+	image := buildImage(t)
+	// This test affects every namespace. It ends before the parallel ones begin.
+	t.Run("Nodes", func(t *testing.T) { testNodes(t, image) })
+
+	add := func(name string, test func(*namespace), storages ...storage) {
+		for _, s := range storages {
+			t.Run(name+"_"+s.name, func(t *testing.T) {
+				t.Parallel()
+				test(newNamespace(t, image, s))
+			})
+		}
+	}
+	add("LostPods", testLostPods, ephemeral)
+	add("LostVolumes", testLostVolumes, volumes)
+	add("EarlyCrash", testEarlyCrash, volumes, ephemeral)
+	add("LateCrash", testLateCrash, volumes, ephemeral)
+	add("MisspelledSeed", testMisspelledSeed, volumes, ephemeral)
+	add("AllDeleted", testAllDeleted, volumes, ephemeral)
+	add("Scaling", testScaling, ephemeral)
+	add("AddsPalisade", testAddsPalisade, ephemeral)
+	add("SlowJob", testSlowJob, ephemeral)
+	add("RollingUpdate", testRollingUpdate, volumes)
+}
+
+func testScaling(n *namespace) {
 	// Kubernetes prefers to delete the newest pods, which are spares. The cost makes it delete the members.
 	scaleAndDeleteMembers := func(replicas int) {
 		n.kubectl("annotate", "pods", selectService, "controller.kubernetes.io/pod-deletion-cost=-1")
 		n.scale(replicas)
 		n.scale(3)
 	}
-	n.apply("")
+	n.install()
 	n.underLoad("rolling update", n.restart)
 	n.underLoad("scaled to 12 and back", func() { scaleAndDeleteMembers(12) })
 	n.underLoad("all replaced at once", func() { scaleAndDeleteMembers(6) })
@@ -145,10 +181,7 @@ func testDeployment(n *namespace) {
 
 func testAddsPalisade(n *namespace) {
 	n.apply(withoutPalisade)
-	began := time.Now()
-	n.apply("")
-	n.t.Logf("the rollout took %v", time.Since(began).Round(time.Second))
-	n.waitHealthy()
+	n.install()
 }
 
 func testSlowJob(n *namespace) {
@@ -173,54 +206,91 @@ func testSlowJob(n *namespace) {
 	})
 }
 
-func testBadRelease(n *namespace) {
-	releaseAndUndo := func() {
-		n.patch(`{template: {spec: {containers: [{name: service, command: [sh, -c, "(sleep 10; kill -ABRT 1) & exec service"]}]}}}`)
-		time.Sleep(4 * time.Minute)
-		n.kubectl("rollout", "undo", n.workload)
-	}
-	n.apply("")
-	n.underLoad("bad release", releaseAndUndo)
-	n.patch(`{minReadySeconds: 0}`)
-	n.requireHeals("bad release without minReadySeconds", releaseAndUndo)
+func testEarlyCrash(n *namespace) {
+	n.install()
+	n.underLoad("a release dies after 20 s", func() {
+		n.patchContainer(`command: [sh, -c, "(sleep 20; kill -ABRT 1) & exec service"]`)
+		time.Sleep(*undoAfter)
+		n.undo()
+	})
 }
 
-func testCrashLoop(n *namespace) {
-	n.apply("")
-	n.requireHeals("all pods crash until a fix", func() {
+func testLateCrash(n *namespace) {
+	n.install()
+	n.patchContainer(`env: [{name: RELEASE, value: bad}]`)
+	n.waitForRollout()
+	n.underLoad("a release crashes once it is everywhere", func() {
 		for _, pod := range n.pods() {
-			n.crash(pod, "exit 2")
+			n.crash(pod, `[ "$RELEASE" != bad ] || exit 2`) // a volume keeps the script after the undo
 		}
 		time.Sleep(time.Minute)
-		n.kubectl("rollout", "restart", n.workload)
+		n.requireWritesAfter("the undo", n.undo)
+	}, allowOutage)
+}
+
+func testMisspelledSeed(n *namespace) {
+	const seed = "legder:7400"
+	n.install()
+	n.underLoad("misspelled seed", func() {
+		n.patch(`{template: {metadata: {labels: {release: bad}}, ` +
+			`spec: {containers: [{name: service, env: [{name: PALISADE_SEEDS, value: "` + seed + `"}]}]}}}`)
+		time.Sleep(*undoAfter)
+		ready := n.kubectl("get", "pods", "--selector=release=bad", "-o", "jsonpath={..containerStatuses[*].ready}")
+		assert.NotContains(n.t, ready, "true")
+		assert.Regexp(n.t, "WARN.*legder", n.kubectl("logs", "--selector=release=bad", "--tail=-1"))
+		n.undo()
 	})
+}
+
+func testAllDeleted(n *namespace) {
+	n.install()
+	n.underLoad("all pods deleted", func() {
+		n.requireWritesAfter("the deletion", func() { n.kubectl("delete", "pods", selectService) })
+	}, allowOutage)
 }
 
 func testLostPods(n *namespace) {
-	n.apply("")
-	n.requireHeals("two deleted with force", func() {
+	n.install()
+	n.underLoad("two deleted with force", func() {
 		pods := n.pods()
-		n.kubectl("delete", "pod", "--force", "--grace-period=0", pods[0], pods[1])
-	})
-	n.requireHeals("the only successor crashes", func() {
+		n.requireWritesAfter("the deletion", func() {
+			n.kubectl("delete", "pod", "--force", "--grace-period=0", pods[0], pods[1])
+		})
+	}, allowOutage)
+	n.underLoad("the only successor crashes", func() {
 		members := n.pods()
 		n.scale(4)
 		n.kubectl("create", "quota", "no-new-pods", "--hard=pods=0")
 		spares := slices.DeleteFunc(n.pods(), func(pod string) bool { return slices.Contains(members, pod) })
 		n.crash(spares[0], "sleep 15")
 		n.kubectl(append([]string{"delete", "pod"}, members...)...)
-		n.kubectl("delete", "quota", "no-new-pods")
-		n.kubectl("scale", n.workload, "--replicas=3")
-	})
-	n.requireHeals("Recreate", func() {
+		n.requireWritesAfter("the removal of the quota", func() {
+			n.kubectl("delete", "quota", "no-new-pods")
+			n.scale(3)
+		})
+	}, allowOutage)
+	n.underLoad("Recreate", func() {
 		n.patch(`{strategy: {type: Recreate, rollingUpdate: null}}`)
-		n.kubectl("rollout", "restart", n.workload)
-	})
+		n.requireWritesAfter("the restart", n.restart)
+	}, allowOutage)
 }
 
-func testStatefulSet(n *namespace) {
-	n.workload = "statefulset/ledger"
-	n.apply(statefulSet)
+func testLostVolumes(n *namespace) {
+	n.install()
+	n.underLoad("two volumes lost", func() {
+		n.requireWritesAfter("the loss", func() {
+			n.kubectl("delete", "pvc/data-ledger-0", "pvc/data-ledger-1", "pod/ledger-0", "pod/ledger-1")
+			// The command refuses until the seeds list the new pods, and no old one.
+			eventually(n.t, func(c *assert.CollectT) {
+				_, err := output(n.palisadectl("recover", "--yes"))
+				require.NoError(c, err)
+			})
+		})
+	}, allowOutage)
+}
+
+func testRollingUpdate(n *namespace) {
+	n.install()
 	require.LessOrEqual(n.t, n.underLoad("rolling update", n.restart), maxPauseSeconds)
 }
 
@@ -228,15 +298,18 @@ func testStatefulSet(n *namespace) {
 type namespace struct {
 	t           *testing.T
 	name        string
-	workload    string
+	storage     storage
+	stableNode  string // see controlPlaneLabel
 	image       string
 	dir         string // a copy of deployDir, with the secrets
 	databaseURL string
 	crashed     bool // crash has been called
 }
 
-func newNamespace(t *testing.T, image string) *namespace {
-	n := &namespace{t: t, name: uniqueName(), workload: "deployment/ledger", image: image}
+func newNamespace(t *testing.T, image string, s storage) *namespace {
+	n := &namespace{t: t, name: uniqueName(), storage: s, image: image}
+	n.stableNode = n.kubectl("get", "nodes", "--selector="+controlPlaneLabel, "-o", "jsonpath={.items[0].metadata.name}")
+	n.logf("namespace %s", n.name)
 	n.kubectl("create", "namespace", n.name)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -254,11 +327,20 @@ func newNamespace(t *testing.T, image string) *namespace {
 	password := rand.Text()
 	n.kubectl("wait", "--for=create", "serviceaccount/default")
 	n.kubectl("run", "postgres", "--image=postgres:17-alpine", "--env=POSTGRES_USER=ledger", "--env=POSTGRES_DB=ledger", "--env=POSTGRES_PASSWORD="+password,
-		"--override-type=strategic", `--overrides={"spec": {"containers": [{"name": "postgres", "resources": `+smallResources+`}]}}`)
-	n.kubectl("wait", "--for=condition=Ready", "pod/postgres", rolloutTimeout)
+		"--override-type=strategic", `--overrides={"spec": {"nodeName": "`+n.stableNode+`", "containers": [{"name": "postgres", "resources": `+smallResources+`}]}}`)
+	eventually(t, func(c *assert.CollectT) {
+		// Over TCP, because the image first runs a temporary server on its Unix socket.
+		_, err := output(n.command("exec", "postgres", "--", "pg_isready", "--host=127.0.0.1"))
+		require.NoError(c, err)
+	})
 	n.databaseURL = "user=ledger password=" + password + " host=" + n.kubectl("get", "pod/postgres", "-o", "jsonpath={.status.podIP}")
 	writeFile(t, n.dir+"/secrets/database-url", n.databaseURL)
 	return n
+}
+
+func (n *namespace) logf(format string, args ...any) {
+	n.t.Helper()
+	n.t.Logf("%s: %s", n.storage.name, fmt.Sprintf(format, args...))
 }
 
 func (n *namespace) command(args ...string) *exec.Cmd {
@@ -281,7 +363,7 @@ func (n *namespace) query(sql string) *exec.Cmd {
 // apply applies the overlay, followed by testPatches and extra, and waits for the rollout. It omits
 // the Namespace, whose policy would reject the database's pod.
 func (n *namespace) apply(extra string) {
-	writeFile(n.t, n.dir+"/kustomization.yaml", readFile(n.t, deployDir+"/kustomization.yaml")+testPatches+extra)
+	writeFile(n.t, n.dir+"/kustomization.yaml", readFile(n.t, deployDir+"/kustomization.yaml")+n.storage.overlay+testPatches+extra)
 	objects := parseManifests(n.t, run(n.t, exec.Command("kubectl", "kustomize", n.dir)))
 	var text strings.Builder
 	encoder := yaml.NewEncoder(&text)
@@ -298,8 +380,34 @@ func (n *namespace) apply(extra string) {
 	n.waitForRollout()
 }
 
+// install applies the manifests, and waits until the service works.
+func (n *namespace) install() {
+	n.requireWritesAfter("the apply", func() { n.apply("") })
+}
+
+// createLoadPod creates the pod "load", a copy of a palisadectl pod on the stable node, unless it
+// exists.
+func (n *namespace) createLoadPod() {
+	if n.kubectl("get", "pod/load", "--ignore-not-found") != "" {
+		return
+	}
+	var spec map[string]any
+	template := n.kubectl("get", "deployment/palisadectl", "-o", "jsonpath={.spec.template.spec}")
+	require.NoError(n.t, json.Unmarshal([]byte(template), &spec))
+	spec["nodeName"] = n.stableNode
+	overrides, err := json.Marshal(map[string]any{"spec": spec})
+	require.NoError(n.t, err)
+	n.kubectl("run", "load", "--image="+n.image, "--labels=app.kubernetes.io/name=ledger", "--overrides="+string(overrides))
+	n.kubectl("wait", "--for=condition=Ready", "pod/load", rolloutTimeout)
+}
+
 // patch merges YAML into the workload's spec.
-func (n *namespace) patch(spec string) { n.kubectl("patch", n.workload, "-p", "spec: "+spec) }
+func (n *namespace) patch(spec string) { n.kubectl("patch", n.storage.workload, "-p", "spec: "+spec) }
+
+// patchContainer merges YAML fields into the service's container, which starts a rollout.
+func (n *namespace) patchContainer(fields string) {
+	n.patch(`{template: {spec: {containers: [{name: service, ` + fields + `}]}}}`)
+}
 
 // crash ends the process of a pod as a panic does. The shell script then runs before each restart.
 func (n *namespace) crash(pod, script string) {
@@ -309,16 +417,23 @@ func (n *namespace) crash(pod, script string) {
 }
 
 func (n *namespace) scale(replicas int) {
-	n.kubectl("scale", n.workload, fmt.Sprint("--replicas=", replicas))
+	n.kubectl("scale", n.storage.workload, fmt.Sprint("--replicas=", replicas))
 	n.waitForRollout()
 }
 
 func (n *namespace) restart() {
-	n.kubectl("rollout", "restart", n.workload)
+	n.kubectl("rollout", "restart", n.storage.workload)
 	n.waitForRollout()
 }
 
-func (n *namespace) waitForRollout() { n.kubectl("rollout", "status", n.workload, rolloutTimeout) }
+func (n *namespace) undo() {
+	n.kubectl("rollout", "undo", n.storage.workload)
+	n.waitForRollout()
+}
+
+func (n *namespace) waitForRollout() {
+	n.kubectl("rollout", "status", n.storage.workload, rolloutTimeout)
+}
 
 // pods returns the names of the service's pods, including those that are terminating.
 func (n *namespace) pods() []string {
@@ -356,55 +471,36 @@ func (n *namespace) waitHealthy() {
 	require.Empty(n.t, run(n.t, n.query(`SELECT * FROM (SELECT id, token - lag(token) OVER (ORDER BY id) AS rise FROM ledger) rises WHERE rise < 0`)))
 }
 
-// seedsRun reports whether the Service's name resolves to at least three pods, all of which run. The name
-// server's cache delays that, usually by up to 30 seconds.
-func (n *namespace) seedsRun() bool {
-	answer, _ := output(n.command("exec", "postgres", "--", "nslookup", "-type=a", "ledger."+n.name+".svc.cluster.local")) // fails without pods
-	listed := regexp.MustCompile(`Name:.*\nAddress: (\S+)`).FindAllStringSubmatch(answer, -1)
-	pods := n.kubectl("get", "pods", selectService, "-o", "jsonpath={range .items[*]}({.status.podIP} {..started}){end}")
-	return len(listed) >= 3 && !slices.ContainsFunc(listed, func(match []string) bool { return !strings.Contains(pods, "("+match[1]+" true)") })
+// queryNumber returns the result of a query for one number.
+func (n *namespace) queryNumber(sql string) float64 {
+	number, err := strconv.ParseFloat(strings.TrimSpace(run(n.t, n.query(sql))), 64)
+	require.NoError(n.t, err)
+	return number
 }
 
-// requireHeals calls fault, which may destroy the cluster, and waits until any rollout is complete and the leader
-// writes again. It fails if there is no write for maxHealSeconds while the listed pods run.
-func (n *namespace) requireHeals(name string, fault func()) {
-	const (
-		interval = 2 * time.Second
-		// writesSince returns the time, and those of the first and the last write after a given one, or 0.
-		writesSince = `SELECT extract(epoch FROM now()), coalesce(min(at), 0), coalesce(max(at), 0)
-			FROM (SELECT extract(epoch FROM written_at) AS at FROM ledger) writes WHERE at > %f`
-	)
-	poll := func(since float64) (now, first, last float64) {
-		_, err := fmt.Sscanf(run(n.t, n.query(fmt.Sprintf(writesSince, since))), "%f|%f|%f", &now, &first, &last)
-		require.NoError(n.t, err)
-		return now, first, last
-	}
-	n.underLoad(name, func() {
-		fault()
-		var longest float64
-		since, _, _ := poll(0)
-		for healed := false; !healed; time.Sleep(interval) {
-			rollout := n.kubectl("rollout", "status", n.workload, "--watch=false") // fails after the progress deadline
-			now, first, last := poll(since)
-			longest = max(longest, cmp.Or(first, now)-since)
-			require.Less(n.t, longest, maxHealSeconds, name)
-			if !n.seedsRun() {
-				since = now
-			} else if last > 0 {
-				since = last
-				healed = now-last < interval.Seconds() && strings.Contains(rollout, "successfully rolled out")
-			}
-		}
-		n.t.Logf("%s: at most %.0f s without a write while the listed pods ran", name, longest)
-	}, "-outage")
+// requireWritesAfter calls action and waits until the service is healthy. It fails if the last
+// outage ended more than maxOutage after the call began.
+func (n *namespace) requireWritesAfter(name string, action func()) {
+	// The leader writes every second. An outage ends with a write that has no other in the five
+	// seconds before it.
+	const lastOutageEnd = `SELECT extract(epoch FROM max(written_at))
+		FROM (SELECT written_at, written_at - lag(written_at) OVER (ORDER BY id) AS gap FROM ledger) writes
+		WHERE gap IS NULL OR gap > interval '5s'`
+	began := n.queryNumber(`SELECT extract(epoch FROM now())`)
+	action()
+	n.waitHealthy()
+	seconds := max(0, n.queryNumber(lastOutageEnd)-began)
+	n.logf("the leader wrote %.0f s after %s", seconds, name)
+	assert.LessOrEqual(n.t, seconds, maxOutage.Seconds(), name)
 }
 
 // underLoad calls change while the load program runs with flags, and returns the longest time between two grants of a key.
 func (n *namespace) underLoad(name string, change func(), flags ...string) (pauseSeconds float64) {
 	t := n.t
 	n.waitHealthy()
+	n.createLoadPod()
 	var stdout, stderr testutil.Buffer
-	load := n.command(append([]string{"exec", "-i", "deployment/palisadectl", "--", "load"}, flags...)...)
+	load := n.command(append([]string{"exec", "-i", "pod/load", "--", "load"}, flags...)...)
 	load.Stdout = &stdout
 	load.Stderr = &stderr
 	stdin, err := load.StdinPipe()
@@ -425,6 +521,6 @@ func (n *namespace) underLoad(name string, change func(), flags ...string) (paus
 	var grants int
 	_, err = fmt.Sscanf(stdout.String(), "started\n%d %g", &grants, &pauseSeconds)
 	require.NoError(t, err)
-	t.Logf("%s: healthy after %v; %d grants; at most %.2f s between two grants of a key", name, took, grants, pauseSeconds)
+	n.logf("%s: healthy after %v; %d grants; at most %.2f s between two grants of a key", name, took, grants, pauseSeconds)
 	return pauseSeconds
 }

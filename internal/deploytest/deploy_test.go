@@ -31,7 +31,7 @@ const (
 	deployDir  = repoDir + "/examples/deploy"
 	baseDir    = deployDir + "/base"
 
-	waitTimeout  = 2 * time.Minute
+	waitTimeout  = 5 * time.Minute // longer than maxOutage
 	pollInterval = 2 * time.Second
 )
 

@@ -15,13 +15,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-const (
-	// selectService makes kubectl select the members and spares.
-	selectService = "--selector=app.kubernetes.io/component=member"
-
-	// statefulSet is the line of an overlay that selects the variant with volumes.
-	statefulSet = "components: [statefulset]\n"
-)
+// selectService makes kubectl select the members and spares.
+const selectService = "--selector=app.kubernetes.io/component=member"
 
 // A node is part of a YAML document. Its methods take a dotted path of keys and indexes, and return
 // zero values for a path that does not exist.
@@ -118,7 +113,7 @@ func TestManifests_ReferencesResolve(t *testing.T) {
 	require.NotEmpty(t, allPods)
 	require.Equal(t, "true", kustomization.text("labels.0.includeSelectors"))
 
-	members := m.object(t, "Deployment", "ledger")
+	members := m.object(t, "StatefulSet", "ledger")
 	memberPod := members.get("spec.template")
 	memberLabels := memberPod.stringMap("metadata.labels")
 	port := func(pod node, name string) string {

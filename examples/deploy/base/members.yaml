@@ -1,10 +1,14 @@
 # Three of the pods are members, and any others are spares. See ../README.md.
 apiVersion: apps/v1
-kind: Deployment
+kind: StatefulSet
 metadata:
   name: ledger
 spec:
   replicas: 3 # or more
+  serviceName: ledger
+  # By default, each pod would wait for the previous one, which waits for a quorum, and an undo
+  # would not replace a pod that is unready.
+  podManagementPolicy: Parallel
   # A new pod must run this long before the next old one stops, so that a release which
   # dies early does not get the members' votes.
   minReadySeconds: 30
@@ -23,9 +27,12 @@ spec:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
-          # Count neither a node that is being drained nor the pods of the previous version.
+          # Do not count nodes that cannot run the pod, such as those of the control plane.
           nodeTaintsPolicy: Honor
-          matchLabelKeys: [pod-template-hash]
+          # While one of three nodes is drained, its pod stays Pending. Without this, the pod would
+          # move to the node of another member and stay there, and the failure of that node would
+          # stop all locks. For a test cluster, see the component single-node.
+          minDomains: 3
           labelSelector:
             matchLabels:
               app.kubernetes.io/component: member
@@ -56,9 +63,14 @@ spec:
             - name: PALISADE_DIR
               value: /data
             - name: PALISADE_STORAGE
-              value: ephemeral
+              value: persistent
             - name: PALISADE_SEEDS
               value: ledger:7400
+            # Palisade chooses members in different zones, and warns if it cannot.
+            - name: PALISADE_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
             # For the default client limits; see "Memory" in docs/clients.md. Add what your application needs.
             - name: GOMEMLIMIT
               value: 900MiB
@@ -75,8 +87,9 @@ spec:
               port: http
             periodSeconds: 10
             timeoutSeconds: 5
-          # Passes for good once the pod is a spare or has caught up as a member, or after
-          # a minute without a quorum. Do not use it as a startup probe.
+          # Passes for good once the pod is a spare or has caught up as a member. It also passes if
+          # the other pods are down, so that a fix can roll out, but not if this pod's own seeds or
+          # certificate are wrong. Do not use it as a startup probe.
           readinessProbe:
             httpGet:
               path: /startedz
@@ -104,12 +117,19 @@ spec:
               mountPath: /tls
               readOnly: true
       volumes:
-        - name: data
-          emptyDir: {}
         - name: tls
           secret:
             secretName: ledger-member-tls
             defaultMode: 0440
+  # Never restore one of these volumes from a snapshot.
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: 4Gi
 ---
 # The name "ledger" resolves to all pods. It is their seed, and the endpoint of any client.
 apiVersion: v1
@@ -127,7 +147,7 @@ spec:
       port: 7400
       targetPort: palisade
 ---
-# A drain evicts a pod only while all others are ready. Do not set
+# With three pods, a drain evicts one only while all others are ready. Do not set
 # unhealthyPodEvictionPolicy to AlwaysAllow: a member that has just restarted is unready,
 # but may be needed for the quorum.
 apiVersion: policy/v1
@@ -135,7 +155,9 @@ kind: PodDisruptionBudget
 metadata:
   name: ledger
 spec:
-  maxUnavailable: 1
+  # Kubernetes rounds this up, to the number of pods on one of three nodes. With a limit of 1, the
+  # drain of a node with two pods would never end, because the first stays Pending.
+  maxUnavailable: 33%
   selector:
     matchLabels:
       app.kubernetes.io/component: member

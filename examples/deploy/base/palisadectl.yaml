@@ -1,4 +1,4 @@
-# An idle pod with the administrator's certificate. It runs whatever the state of the
+# Idle pods with the administrator's certificate. They run whatever the state of the
 # members and the database:
 #
 #     kubectl -n ledger exec -it deploy/palisadectl -- palisadectl status
@@ -7,6 +7,8 @@ kind: Deployment
 metadata:
   name: palisadectl
 spec:
+  # On different nodes, so that one is left when a node dies. kubectl chooses a pod that is ready.
+  replicas: 2
   selector:
     matchLabels:
       app.kubernetes.io/component: admin
@@ -17,6 +19,16 @@ spec:
     spec:
       # As process 1, sleep ignores SIGTERM.
       terminationGracePeriodSeconds: 1
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          minDomains: 2
+          matchLabelKeys: [pod-template-hash]
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/component: admin
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:

@@ -1,0 +1,54 @@
+# Turns the StatefulSet into a Deployment without volumes. See "Choosing the storage" in
+# ../README.md.
+apiVersion: kustomize.config.k8s.io/v1alpha1
+kind: Component
+patches:
+  - target:
+      kind: StatefulSet
+      name: ledger
+    patch: |
+      apiVersion: apps/v1
+      kind: StatefulSet
+      metadata:
+        name: ledger
+      spec:
+        template:
+          spec:
+            containers:
+              - name: service
+                env:
+                  - name: PALISADE_STORAGE
+                    value: ephemeral
+            volumes:
+              - name: data
+                emptyDir: {}
+            # By default, the pod of a dead node is replaced only after five minutes, during which
+            # a second failure would end all leases.
+            tolerations:
+              - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
+              - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
+  - target:
+      kind: StatefulSet
+      name: ledger
+    options:
+      allowKindChange: true
+    patch: |
+      - {op: replace, path: /kind, value: Deployment}
+      - {op: remove, path: /spec/serviceName}
+      - {op: remove, path: /spec/podManagementPolicy}
+      - {op: remove, path: /spec/volumeClaimTemplates}
+      # Start all new pods at once. Suppose that a release crashes everywhere, and is undone. The
+      # recovery cannot begin while a crashing pod is listed in the seeds, and Kubernetes deletes
+      # one only for each new pod that has been ready for minReadySeconds. With the default surge,
+      # the outage would include that wait three times.
+      #
+      # Stop no old pod before then, or its vote could go to a release that dies early.
+      - op: add
+        path: /spec/strategy
+        value:
+          rollingUpdate: {maxSurge: 100%, maxUnavailable: 0}
+      # Spread each release by itself. Otherwise the old pods would count, and two new ones could be
+      # left on one node when the old ones have stopped.
+      - op: add
+        path: /spec/template/spec/topologySpreadConstraints/0/matchLabelKeys
+        value: [pod-template-hash]
