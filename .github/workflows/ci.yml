@@ -47,6 +47,7 @@ jobs:
         with:
           cluster_name: kind
           config: internal/deploytest/testdata/kind.yaml
+          node_image: kindest/node:v1.34.3 # see "Kubernetes versions" in examples/deploy/README.md
       - run: bash .ci/run ${{ matrix.step }}
         env:
           PUSH: kind load docker-image

@@ -45,9 +45,8 @@ func testNodes(t *testing.T, image string) {
 		kubectl("cordon", extra)
 	}
 	workers = workers[:3]
-	for _, n := range both {
-		n.install()
-	}
+	onEphemeral.apply("")
+	onVolumes.apply("")
 
 	underLoad("three nodes drained in turn", func() {
 		for _, worker := range workers {
