@@ -262,8 +262,8 @@ func (r *run) orchestrate() (unfinished bool) {
 // mayTerminate reports whether enough nodes are available without the outdated node n. If n itself is not
 // available, a Deployment also counts the other outdated ones, so that a fix can replace a broken release.
 //
-// Two kinds of node would hold up an undo for good, so the operator deletes them, as the guide says: the
-// broken pods of a StatefulSet, and pods with another CA that have replaced the cluster during an outage.
+// Two kinds of node do not hold up an undo. A StatefulSet replaces its broken pods. And as the docs say,
+// the operator stops pods with another CA that may have replaced the cluster during an outage.
 func (r *run) mayTerminate(n *node) bool {
 	undoing := n.isBad() && !r.isBad()
 	if undoing && (!r.Ephemeral || n.otherCA != nil && (r.mayLoseQuorum || !r.singleFault)) {
