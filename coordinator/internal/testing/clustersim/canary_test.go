@@ -42,6 +42,7 @@ type canary struct {
 	// revoked, and zero otherwise.
 	revoked    token.Token
 	revokedKey string
+	revokedIn  coordinator.ClusterID
 }
 
 func (p *canary) leaseID() string { return p.freeKey + "/lease" }
@@ -146,6 +147,7 @@ func (r *run) revokeCanaries(canaries []*canary, deadline time.Time) {
 		}
 		key := history.Pick(r.rng, p.freeKey, p.blockedKey)
 		t := requestFor(p, key)
+		cluster := admin.Status().ClusterID
 		if t == 0 || admin.Revoke(ctx, key, t, "canary") != nil {
 			continue
 		}
@@ -158,6 +160,7 @@ func (r *run) revokeCanaries(canaries []*canary, deadline time.Time) {
 		if renewed || requestFor(p, key) == t {
 			r.logf("revoked the request of %s for %q", p.process.Name, key)
 			p.revoked, p.revokedKey = t, key
+			p.revokedIn = cluster
 		}
 	}
 }
@@ -194,8 +197,11 @@ func (r *run) checkCanaries(canaries []*canary, unaffected []*node) {
 
 // checkRevoked checks that a revoked call does not join the queue again. The call must fail
 // with ErrRevoked once its process has reconnected, or be granted the revoked request itself.
+//
+// A revocation ends with its cluster. Suppose that the process is paused during the revocation, and
+// that all disks are lost before it resumes. Nothing can tell it, so its call continues in the new cluster.
 func (r *run) checkRevoked(p *canary) {
-	if p.revoked == 0 {
+	if p.revoked == 0 || p.revokedIn != r.cluster {
 		return
 	}
 	r.reached.add("revoked waiters checked", 1)

@@ -68,7 +68,7 @@
 //   - every Watch catches up, and does so before the fault heals if that did not affect it;
 //   - a canary's lease was not held past its deadline or past a recovery, and if it was lost,
 //     its key is locked for its lock-delay;
-//   - a canary's call that was revoked during the faults did not join the queue again;
+//   - a canary's call that was revoked during the faults did not join the queue again, unless its cluster was replaced;
 //   - a canary's call returns once its keys are free;
 //   - a canary's call that failed left nothing behind, unless its process restarted;
 //   - LookupRequest finds a canary's requests;
