@@ -31,12 +31,12 @@ func main() {
 	check(err)
 
 	// In production, each node is a process, and one DNS name leads to all of them.
-	start := func(name, addr string) *coordinator.Coordinator {
+	start := func(name, addr string, seeds []string) *coordinator.Coordinator {
 		node, err := member.Open(ctx, member.Config{
 			Dir:     filepath.Join(dir, name),
 			Cluster: "example",
 			Storage: member.Persistent,
-			Seeds:   addrs[:3],
+			Seeds:   seeds,
 			TLS:     transport.Insecure,
 			Name:    name,
 			Listen:  addr,
@@ -44,7 +44,10 @@ func main() {
 		check(err)
 		return node
 	}
-	nodes := []*coordinator.Coordinator{start("old-1", addrs[0]), start("old-2", addrs[1]), start("old-3", addrs[2])}
+	var nodes []*coordinator.Coordinator
+	for i, addr := range addrs[:3] {
+		nodes = append(nodes, start(fmt.Sprint("old-", i+1), addr, addrs[:3]))
+	}
 
 	client, err := coordinator.Connect(ctx, coordinator.ClientConfig{Cluster: "example", Seeds: addrs, TLS: transport.Insecure})
 	check(err)
@@ -57,7 +60,7 @@ func main() {
 	}
 
 	for i, old := range nodes {
-		nodes[i] = start(fmt.Sprint("new-", i+1), addrs[3+i])
+		nodes[i] = start(fmt.Sprint("new-", i+1), addrs[3+i], addrs) // a process must be among its own seeds
 		for nodes[i].Started() != nil { // the readiness probe
 			check(ctx.Err())
 			time.Sleep(100 * time.Millisecond)
