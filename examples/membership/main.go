@@ -60,7 +60,8 @@ func main() {
 	}
 
 	for i, old := range nodes {
-		nodes[i] = start(fmt.Sprint("new-", i+1), addrs[3+i], addrs) // a process must be among its own seeds
+		// A process must be among its own seeds.
+		nodes[i] = start(fmt.Sprint("new-", i+1), addrs[3+i], addrs)
 		for nodes[i].Started() != nil { // the readiness probe
 			check(ctx.Err())
 			time.Sleep(100 * time.Millisecond)
