@@ -43,6 +43,8 @@ const (
 // started cannot reach them either. That takes about 5 election timeouts, or 30 if the members answer but
 // commit nothing. Time alone never suffices: a process does not start while its own seeds, certificate
 // or network may be what keeps it from the cluster, so the rollout of such a mistake stops.
+// A few mistakes, such as a wrong port, look exactly like an outage and do not stop their rollout;
+// see "A rollout during an outage" in docs/operations.md.
 //
 // Until the process has started, the error says what it waits for. Afterwards Started fails only with
 // [ErrClosed], once the process begins to stop. Unlike [Coordinator.Ready], it thus keeps a service reachable
