@@ -97,6 +97,19 @@ func (l *Lease) Writes() ([]token.Write, error) {
 	return writes, nil
 }
 
+// Reads is like [Lease.Writes], but succeeds in every mode. Guards use it to check a read.
+func (l *Lease) Reads() ([]token.Write, error) {
+	if l == nil {
+		return nil, errNilLease
+	}
+	var reads []token.Write
+	for _, key := range l.s.keys {
+		tok, _ := l.s.token(key)
+		reads = append(reads, token.Write{Resource: key, Token: tok})
+	}
+	return reads, nil
+}
+
 var errNilLease = fmt.Errorf("%w: lease is nil", token.ErrInvalid)
 
 // Context returns a context that is canceled when the lease ends, with
@@ -222,6 +235,14 @@ func (s *LeaseSet) Writes() ([]token.Write, error) {
 		return nil, errNilLease
 	}
 	return s.l.Writes()
+}
+
+// Reads is like [Lease.Reads] for each key.
+func (s *LeaseSet) Reads() ([]token.Write, error) {
+	if s == nil {
+		return nil, errNilLease
+	}
+	return s.l.Reads()
 }
 
 // Context returns a context that is canceled when the set is released or lost.

@@ -3,6 +3,7 @@ package token
 import (
 	"errors"
 	"fmt"
+	"time"
 )
 
 // Token is a fencing token. Zero means "no token". Tokens of the same lock key
@@ -12,6 +13,16 @@ type Token uint64
 // Max is the highest token, 2^53-1. A float64 holds every token exactly, so JavaScript and Lua
 // compare them correctly. A counter that grows by a million per second reaches Max after 285 years.
 const Max Token = 1<<53 - 1
+
+// origin is the time at which a counter that follows the clock is zero. It must never change.
+var origin = time.Date(2026, time.January, 1, 0, 0, 0, 0, time.UTC)
+
+// At returns approximately the token that a cluster issues at time t: the number of microseconds
+// since 2026 UTC, or zero for an earlier time. Guards use it to choose the fences that they prune.
+// It depends on the members' clocks, so never use it as a token, or to decide that one is stale.
+func At(t time.Time) Token {
+	return Token(max(0, t.Sub(origin).Microseconds()))
+}
 
 // IsZero reports whether t is the zero token.
 func (t Token) IsZero() bool { return t == 0 }
@@ -67,10 +78,18 @@ type StaleError struct {
 	// as [Write.CheckFenceStrict], rejected the second use of a token. The first
 	// may have been an attempt of the same write, whose response was lost.
 	Highest Token
+	// Pruned reports that the resource has no fence of its own, and that Highest is the guard's
+	// floor: the highest of the pruned fences that may have been the resource's.
+	Pruned bool
 }
 
 // Error implements the error interface.
 func (e *StaleError) Error() string {
+	if e.Pruned {
+		return fmt.Sprintf("%v: resource %s rejected token %s: fences up to %s have been pruned "+
+			"(if the lease is still held, acquire it again, and prune with a higher age; see docs/fencing.md)",
+			ErrStale, clip(e.Resource), e.Given, e.Highest)
+	}
 	if e.Given == e.Highest {
 		return fmt.Sprintf("%v: resource %s rejected token %s: already used", ErrStale, clip(e.Resource), e.Given)
 	}

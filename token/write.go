@@ -19,7 +19,11 @@ const (
 // does not apply the second.
 type IdempotencyKey string
 
-// Write describes a write to a durable guard.
+// Write is a bare token and the resource that it protects. It implements [Lease] for a caller that
+// has no lease, such as a server that has received a token, or the owner of a detached lock.
+//
+// If you have the lease, pass that to the guard instead. A guard cannot tell whether a Write names
+// the right resource, or whether its token is that of an exclusive lock.
 type Write struct {
 	// Resource names the protected data: 1 to MaxResourceBytes bytes of UTF-8
 	// without zero bytes. Use the lease's key. A name that several keys share, such as
@@ -30,14 +34,6 @@ type Write struct {
 	// IdempotencyKey, if set, deduplicates retries. It is at most
 	// MaxIdempotencyKeyBytes bytes of UTF-8 without zero bytes.
 	IdempotencyKey IdempotencyKey
-}
-
-// A Lease is a lock whose keys name the resources that it protects. *coordinator.Lease and
-// *coordinator.LeaseSet implement it.
-type Lease interface {
-	// Writes returns a Write for each key that is locked exclusively, sorted by key. Its Resource is
-	// the key. If there is none, the error wraps [ErrInvalid].
-	Writes() ([]Write, error)
 }
 
 // Validate returns an error wrapping [ErrInvalid] if a field of w is invalid.

@@ -6,12 +6,6 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// OneWrite is a token.Lease for a resource and a token that the application has named itself.
-type OneWrite token.Write
-
-// Writes implements token.Lease.
-func (w OneWrite) Writes() ([]token.Write, error) { return []token.Write{token.Write(w)}, nil }
-
 // EachWrite calls fence for each write of lease, and stops at the first error. It fails if there is no write.
 func EachWrite(lease token.Lease, fence func(token.Write) error) error {
 	if lease == nil {

@@ -49,7 +49,7 @@ func Fence(ctx context.Context, tx *sql.Tx, d Dialect, lease token.Lease) error 
 // FenceToken is like [Fence] for a caller that has no lease, but only its token t, such as one from another
 // process or of a detached lock. key must be the lock key that t belongs to, and the lock must be exclusive.
 func FenceToken(ctx context.Context, tx *sql.Tx, d Dialect, key string, t token.Token) error {
-	return Fence(ctx, tx, d, guard.OneWrite{Resource: key, Token: t})
+	return Fence(ctx, tx, d, token.Write{Resource: key, Token: t})
 }
 
 func checkAndRaise(ctx context.Context, tx *sql.Tx, d Dialect, w token.Write) error {

@@ -44,7 +44,7 @@ func Fence(ctx context.Context, tx pgx.Tx, lease token.Lease) error {
 
 // FenceToken is like [Fence] for a caller that has only a token; see [sqlfence.FenceToken].
 func FenceToken(ctx context.Context, tx pgx.Tx, key string, t token.Token) error {
-	return Fence(ctx, tx, guard.OneWrite{Resource: key, Token: t})
+	return Fence(ctx, tx, token.Write{Resource: key, Token: t})
 }
 
 func checkAndRaise(ctx context.Context, tx pgx.Tx, w token.Write) error {
