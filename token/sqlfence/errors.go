@@ -5,21 +5,21 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"regexp"
 
-	"github.com/palisade-go/palisade/internal/guard"
+	"github.com/palisade-go/palisade/token"
 )
 
 var (
 	// ErrContended reports that every attempt conflicted with another transaction.
 	// Nothing was written, and the call may be retried.
 	ErrContended = errors.New("sqlfence: contended")
-	// ErrCorrupt reports an invalid token in the guard's tables. Nothing was
+	// ErrCorrupt reports an invalid token or a missing floor in the guard's tables. Nothing was
 	// written.
-	ErrCorrupt = guard.ErrCorrupt
+	ErrCorrupt = errors.New("sqlfence: corrupt row")
 	// ErrTxDone reports that the write function ended the guard's transaction, or
-	// ignored an error that ended it. The guard did not raise the fence or record a
-	// receipt, but anything the function committed remains. From [Fence], it reports
-	// that the transaction had ended before the call.
+	// ignored an error that ended it. The guard did not record a receipt, but anything the function
+	// committed remains. From [Fence], it reports that the transaction had ended before the call.
 	ErrTxDone = errors.New("sqlfence: transaction ended early")
 	// ErrNotWritten is returned by [RequireRowsAffected] and [UpdateMySQL] if no
 	// row was written.
@@ -28,16 +28,30 @@ var (
 	ErrSchema = errors.New("sqlfence: unsupported schema")
 )
 
-// checkRaised verifies that the update of the fence changed exactly one row.
-func checkRaised(result sql.Result) error {
-	rows, err := result.RowsAffected()
-	if err != nil {
-		return fmt.Errorf("sqlfence: raise fence: %w", err)
+// readToken decodes a stored token. Its error does not wrap token.ErrInvalid,
+// which would blame the caller's arguments.
+func readToken(source, resource string, column any) (token.Token, error) {
+	var t token.Token
+	if err := t.Scan(column); err != nil {
+		return 0, fmt.Errorf("%w: %s of resource %q: %v", ErrCorrupt, source, resource, err)
 	}
-	if rows != 1 {
-		return fmt.Errorf("%w: fence row not updated", ErrTxDone)
+	if t.IsZero() {
+		return 0, fmt.Errorf("%w: %s of resource %q: zero token", ErrCorrupt, source, resource)
 	}
-	return nil
+	return t, nil
+}
+
+// missingTable matches the messages of SQLite, MySQL and PostgreSQL. It checks the
+// name, because an error code would also match the application's tables.
+var missingTable = regexp.MustCompile(
+	`no such table: palisade_|palisade_\w+' doesn't exist|relation "palisade_\w+" does not exist`)
+
+// withMigrateHint adds the remedy to an error about a missing sqlfence table.
+func withMigrateHint(err error) error {
+	if err == nil || !missingTable.MatchString(err.Error()) {
+		return err
+	}
+	return fmt.Errorf("%w; call sqlfence.Migrate to create the tables", err)
 }
 
 // wrapTxDone adds ErrTxDone to an error that wraps sql.ErrTxDone.

@@ -5,11 +5,10 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"testing"
-
-	"github.com/palisade-go/palisade/internal/guard"
 )
 
 // fakeDB is a driver that simulates the guard's PostgreSQL statements for one
@@ -129,34 +128,32 @@ func (c fakeConn) run(statement string, args []driver.NamedValue) (result rows, 
 			s = c.f.open
 		}
 		switch statement {
-		case guard.PostgresLock:
-			if found, ok := s.fences[arg(1).(string)]; ok {
-				c.f.limit = arg(0)
-				result.values = []driver.Value{found, c.f.txID, c.f.limit}
+		case postgresRaise:
+			resource := arg(1).(string)
+			previous, ok := s.fences[resource]
+			if ok && previous == nil {
+				previous = int64(0) // coalesce
 			}
-		case guard.PostgresCreate:
-			if _, ok := s.fences[arg(1).(string)]; !ok {
-				s.fences[arg(1).(string)] = arg(2)
-				c.f.limit = arg(0)
-				result.values = []driver.Value{c.f.txID, c.f.limit}
+			highest, _ := previous.(int64)
+			s.fences[resource] = max(highest, arg(2).(int64))
+			c.f.limit = arg(0)
+			result.values = []driver.Value{previous, int64(0), int64(0), c.f.txID, c.f.limit}
+		case postgresCheckMark:
+			if c.f.open != nil && arg(0) == fmt.Sprint(c.f.txID) {
+				result.values = []driver.Value{int64(1)}
 			}
-		case guard.PostgresRaise:
-			if c.f.open != nil && arg(2) == c.f.txID {
-				s.fences[arg(0).(string)] = arg(1)
-				result.changed = 1
-			}
-		case postgresQueries.loadReceipt:
-			if found, ok := s.operations[[2]string{arg(0).(string), arg(1).(string)}]; ok {
-				result.values = []driver.Value{found.token, found.value}
-			}
+		case postgresQueries.loadReceipt, postgresQueries.lockReceipt:
+			found, ok := s.operations[[2]string{arg(0).(string), arg(1).(string)}]
+			result.values = []driver.Value{ok, found.token, found.value}
 		case postgresQueries.saveReceipt:
-			s.operations[[2]string{arg(0).(string), arg(1).(string)}] = record{arg(2), arg(3)}
+			s.operations[[2]string{arg(2).(string), arg(3).(string)}] = record{arg(0), arg(1)}
 			result.changed = 1
-		case postgresQueries.highest:
-			if found, ok := s.fences[arg(0).(string)]; ok {
-				result.values = []driver.Value{found}
+		case postgresQueries.loadFence:
+			result.values = []driver.Value{nil, nil, int64(0)}
+			if found, ok := s.fences[arg(1).(string)]; ok {
+				result.values = []driver.Value{found, int64(0), int64(0)}
 			}
-		case postgresQueries.prune:
+		case postgresQueries.pruneReceipts:
 			c.f.prunes = append(c.f.prunes, [2]any{arg(0), arg(1)})
 			result.changed = min(c.f.old, arg(1).(int64))
 			c.f.old -= result.changed

@@ -3,74 +3,241 @@ package sqlfence
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 
 	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 )
 
-// Fence checks the token of lease against the fence of its key, and raises that fence inside tx. If
-// it returns nil, no other transaction can pass the fence until tx
-// ends, and once tx commits, lower tokens are rejected. A token equal to the fence
-// is accepted. The tables come from [Migrate] and are shared with [Guard], whose resource is then the key.
+// Fence checks the token of lease against the fence of its key, and raises that fence inside tx.
+// Once tx commits, lower tokens are rejected. Transactions that call Fence for one key take turns,
+// even under the same lease: each blocks until the one before it has ended, or ctx is done. A job
+// that opens a second one during its first therefore blocks itself. To run several transactions of
+// one lease at once, use [Guard.DoConcurrent].
 //
-// For a LeaseSet, Fence does so for each exclusive key. Keys must be UTF-8 without zero bytes.
+// For a LeaseSet, Fence checks each exclusive key. Keys must be UTF-8 without zero bytes. If you
+// have only a token, pass a [token.Write]. The tables come from [Migrate].
+//
+// Call Fence before reading, and do not use tx in another goroutine meanwhile. At read committed,
+// earlier reads may miss the previous holder's last write. At repeatable read, a fenced write that
+// tx's snapshot may not include causes a conflict. Rolling back to a savepoint set before the call
+// undoes it, so call Fence again. With several leases, call Fence for each, in a consistent order
+// to avoid deadlocks.
+//
+// After Fence, PostgreSQL ends the session if tx is idle for 30 seconds ([DefaultIdleTimeout])
+// between two statements, even if the lease is still held. That keeps a paused holder from
+// blocking the next one for ever. To allow more, set idle_in_transaction_session_timeout for the
+// role or the connection, or run this in tx:
+//
+//	SET LOCAL idle_in_transaction_session_timeout = '5min'
 //
 // On any error, Fence rolls back all of tx, including writes made before the call
 // or outside a savepoint, so a later Commit fails. It returns:
 //   - a [*token.StaleError] if the token is below the fence;
-//   - [token.ErrInvalid] if lease is shared or of a semaphore, or another argument is invalid;
+//   - [token.ErrInvalid] if lease is shared, of a semaphore or has an idempotency key, or another
+//     argument is invalid;
 //   - a conflict, which [Dialect.Retryable] recognizes;
 //   - [ErrCorrupt] or [ErrTxDone];
 //   - an error from the database or ctx (including its cause).
 //
-// Call Fence before reading. At read committed, earlier reads may miss the previous
-// holder's last write. At repeatable read, a fenced write that tx's snapshot does
-// not include causes a conflict. Rolling back to a savepoint set before the call
-// undoes it, so call Fence again. With several leases, call Fence for each,
-// in a consistent order to avoid deadlocks.
+// If the previous holder is still writing, or has used DoConcurrent, the first Fence of a lease may
+// return a conflict, except at read committed on PostgreSQL. After the rollback, Fence then commits
+// the raised fence alone, so the retry succeeds. An earlier [Guard.Accept] avoids that conflict.
 //
-// Fence blocks while another transaction holds the fence, until ctx is done. On
-// PostgreSQL it sets idle_in_transaction_session_timeout to [DefaultIdleTimeout]
-// for the rest of tx, unless a timeout is already set. For each key, it runs two to four
-// statements on PostgreSQL, and up to six on MySQL and SQLite.
+// For one key, Fence runs one statement on PostgreSQL, two on SQLite, and up to seven on MySQL.
 func Fence(ctx context.Context, tx *sql.Tx, d Dialect, lease token.Lease) error {
 	if tx == nil {
 		return fmt.Errorf("%w: tx is nil", token.ErrInvalid)
 	}
-	err := guard.EachWrite(lease, func(w token.Write) error { return checkAndRaise(ctx, tx, d, w) })
+	return FenceWithDriver(ctx, sqlDriver{}.Adapt(tx), d, lease)
+}
+
+// FenceWithDriver is like [Fence] for the transaction of a [Driver].
+func FenceWithDriver(ctx context.Context, tx Transaction, d Dialect, lease token.Lease) error {
+	err := fenceCallerTx(ctx, tx, d, lease)
 	if err != nil {
-		// Even if the rollback fails, database/sql refuses further use of tx.
-		_ = tx.Rollback()
+		tx.Rollback(ctx)
 	}
-	return guard.WithContextError(ctx, guard.WithMigrateHint(err))
+	return guard.WithContextError(ctx, withMigrateHint(wrapTxDone(err)))
 }
 
-// FenceToken is like [Fence] for a caller that has no lease, but only its token t, such as one from another
-// process or of a detached lock. key must be the lock key that t belongs to, and the lock must be exclusive.
-func FenceToken(ctx context.Context, tx *sql.Tx, d Dialect, key string, t token.Token) error {
-	return Fence(ctx, tx, d, token.Write{Resource: key, Token: t})
-}
-
-func checkAndRaise(ctx context.Context, tx *sql.Tx, d Dialect, w token.Write) error {
+func fenceCallerTx(ctx context.Context, tx Conn, d Dialect, lease token.Lease) error {
 	if err := (Config{}).check(d); err != nil {
 		return err
 	}
-	if err := w.Validate(); err != nil {
+	writes, err := writesWithoutKey(lease)
+	if err != nil {
 		return err
 	}
-	if d == SQLite {
-		if err := (sqlite{}).checkActive(ctx, tx); err != nil {
+	db := d.database(DefaultIdleTimeout)
+	if err := db.checkActive(ctx, tx); err != nil {
+		return err
+	}
+	_, err = raiseBeforeReads(ctx, db, tx, writes, token.Write.CheckFence)
+	if !errors.Is(err, errOldSnapshot) {
+		return err
+	}
+	raiseErr := restartAndRaise(ctx, db, tx, writes)
+	if errors.Is(raiseErr, token.ErrStale) {
+		return raiseErr // a retry is pointless
+	}
+	return errors.Join(err, raiseErr)
+}
+
+// errOldSnapshot is the conflict of a transaction whose snapshot may lack a fenced write.
+//
+// A retry alone may never succeed. Suppose that the old holder A keeps writing. Its successor B
+// takes a snapshot, and waits for the fence row. A commits, so B must roll back, which undoes its
+// raise. The same happens at each retry. B therefore commits the raise alone, at read committed.
+// That stops A, and B's next snapshot has all of A's writes.
+var errOldSnapshot = errors.New("the resource may have been written after the transaction's snapshot; run the transaction again")
+
+// restartAndRaise rolls back the caller's transaction, and commits the raise alone on its
+// connection, which is the only one that Fence has. It leaves a transaction to be rolled back.
+func restartAndRaise(ctx context.Context, db database, tx Conn, writes []token.Write) error {
+	if err := db.restart(ctx, tx); err != nil {
+		return fmt.Errorf("sqlfence: restart transaction: %w", err)
+	}
+	if err := raiseIfLower(ctx, db, tx, writes); err != nil {
+		return err
+	}
+	if _, err := tx.Exec(ctx, `COMMIT AND CHAIN`); err != nil {
+		return fmt.Errorf("sqlfence: commit fence: %w", err)
+	}
+	return nil
+}
+
+// raiseIfLower is like raiseAlone, but does nothing if the lease has raised its fences already. The
+// conflict was then within the lease, and another update of the row would only cause more.
+func raiseIfLower(ctx context.Context, db database, tx Conn, writes []token.Write) error {
+	for _, w := range writes {
+		current, err := loadFence(ctx, db, tx, w.Resource)
+		if err != nil {
 			return err
 		}
+		if current.highest != w.Token || current.registeredByOther(w) {
+			return raiseAlone(ctx, db, tx, writes, token.Write.CheckFence)
+		}
 	}
-	database := d.database(DefaultIdleTimeout)
-	held, err := database.lockFence(ctx, tx, w)
+	return nil
+}
+
+// writesWithoutKey returns the writes of lease for a call that records no receipt.
+func writesWithoutKey(lease token.Lease) ([]token.Write, error) {
+	writes, err := token.WritesOf(lease)
+	for _, w := range writes {
+		if w.IdempotencyKey != "" {
+			return nil, fmt.Errorf("%w: this call takes no idempotency key; use Guard.Do", token.ErrInvalid)
+		}
+	}
+	return writes, err
+}
+
+// fence is the state of a resource before a raise.
+type fence struct {
+	highest token.Token
+	// isFloor reports that the resource had no row, so that highest is the floor of its bucket.
+	isFloor bool
+	// registered is the token of the resource's registration, or zero; see concurrent.go.
+	registered token.Token
+	// mark is the result of database.mark, if the raise could return that at no cost.
+	mark string
+}
+
+// readFence decodes the token of a fence row, or the floor if there is no row.
+func readFence(resource string, hasRow bool, column any, floor sql.Null[int64]) (fence, error) {
+	if hasRow {
+		highest, err := readToken("fence", resource, column)
+		return fence{highest: highest}, err
+	}
+	if !floor.Valid {
+		return fence{}, fmt.Errorf("%w: palisade_floor has lost rows; if it was emptied on purpose, call sqlfence.Migrate", ErrCorrupt)
+	}
+	return fence{highest: token.Token(floor.V), isFloor: true}, nil
+}
+
+// loadFence reads the fence without locking it.
+func loadFence(ctx context.Context, db database, c Conn, resource string) (fence, error) {
+	var column any
+	var registered, floor sql.Null[int64]
+	args := []any{bucketOf(resource), resource}
+	if _, err := queryRow(ctx, c, db.queries().loadFence, args, &column, &registered, &floor); err != nil {
+		return fence{}, fmt.Errorf("sqlfence: read fence: %w", err)
+	}
+	current, err := readFence(resource, registered.Valid, column, floor)
+	current.registered = token.Token(registered.V)
+	return current, err
+}
+
+// A rule is token.Write.CheckFence or token.Write.CheckFenceStrict.
+type rule func(w token.Write, highest token.Token) error
+
+func (f fence) check(w token.Write, r rule) error {
+	err := r(w, f.highest)
+	var stale *token.StaleError
+	if errors.As(err, &stale) {
+		stale.Pruned = f.isFloor
+	}
+	return err
+}
+
+func (f fence) registeredByOther(w token.Write) bool {
+	return f.registered != 0 && f.registered != w.Token
+}
+
+// raiseChecked raises the fence of w, and checks w against its previous value. After an error, tx
+// must not commit.
+func raiseChecked(ctx context.Context, db database, tx Conn, w token.Write, r rule) (fence, error) {
+	previous, err := db.raise(ctx, tx, w)
+	if sqlState(err) == postgresSerializationFailure || mysqlNumber(err) == mysqlRecordChanged {
+		err = fmt.Errorf("%w: %w", errOldSnapshot, err)
+	}
 	if err != nil {
-		return wrapTxDone(err)
+		return fence{}, fmt.Errorf("sqlfence: raise fence: %w", err)
 	}
-	if err := w.CheckFence(held.highest); err != nil {
-		return err
+	return previous, previous.check(w, r)
+}
+
+// raiseAlone raises the fences in a transaction that reads no application data.
+func raiseAlone(ctx context.Context, db database, tx Conn, writes []token.Write, r rule) error {
+	for _, w := range writes {
+		previous, err := raiseChecked(ctx, db, tx, w, r)
+		if err != nil {
+			return err
+		}
+		if previous.registeredByOther(w) {
+			if err := unregister(ctx, db, tx, w.Resource); err != nil {
+				return err
+			}
+		}
 	}
-	return database.raise(ctx, tx, w, held)
+	return nil
+}
+
+// raiseBeforeReads raises the fences in a transaction that goes on to read application data, and
+// returns fence.mark. If those reads could miss a concurrent transaction of the previous holder, it
+// returns errPredecessorRegistered.
+func raiseBeforeReads(ctx context.Context, db database, tx Conn, writes []token.Write, r rule) (mark string, err error) {
+	for _, w := range writes {
+		previous, err := raiseChecked(ctx, db, tx, w, r)
+		if err != nil {
+			return "", err
+		}
+		mark = previous.mark
+		if !previous.registeredByOther(w) {
+			continue
+		}
+		readsLatest, err := db.readsLatest(ctx, tx)
+		if err != nil {
+			return "", fmt.Errorf("sqlfence: read isolation level: %w", err)
+		}
+		if !readsLatest {
+			return "", errPredecessorRegistered
+		}
+		if err := unregister(ctx, db, tx, w.Resource); err != nil {
+			return "", err
+		}
+	}
+	return mark, nil
 }

@@ -39,7 +39,8 @@ type Config struct {
 	MaxAttempts int
 	// IdleTimeout limits the time between statements of a guarded transaction. When
 	// it expires, PostgreSQL ends the session and rolls back, so that a paused
-	// holder cannot block the next one indefinitely. An existing nonzero
+	// holder cannot block the next one indefinitely. That also ends a healthy job, so raise it if
+	// yours waits that long inside a transaction. An existing nonzero
 	// idle_in_transaction_session_timeout takes precedence. The resolution is one
 	// millisecond, and zero means DefaultIdleTimeout. It must be zero for other
 	// dialects; see the package documentation for MySQL.
@@ -66,12 +67,13 @@ func (c Config) check(d Dialect) error {
 	return errors.Join(errs...)
 }
 
-// Guard protects resources in one database. It is safe for concurrent use, and
-// guards in different processes may share the database. Each resource must always
-// be protected by the same lock key.
-type Guard struct {
-	db          *sql.DB
-	queries     queries
+// Guard runs fenced transactions in one database. Tx is the type of a transaction: *sql.Tx for
+// [New], or pgx.Tx for pgxfence.New. A Guard is safe for concurrent use, and guards in different
+// processes may share the database. Each resource must always be protected by the same lock key.
+type Guard[Tx any] struct {
+	driver      Driver[Tx]
+	dialect     Dialect
+	queries     *queries
 	isolation   sql.IsolationLevel
 	database    database
 	maxAttempts int
@@ -80,9 +82,18 @@ type Guard struct {
 
 // New returns a guard for db, which must contain the tables created by [Migrate].
 // It does not contact the database. Invalid arguments return [token.ErrInvalid].
-func New(db *sql.DB, d Dialect, c Config) (*Guard, error) {
+func New(db *sql.DB, d Dialect, c Config) (*Guard[*sql.Tx], error) {
+	var driver Driver[*sql.Tx]
+	if db != nil {
+		driver = sqlDriver{sqlConn{db}, db}
+	}
+	return NewWithDriver(driver, d, c)
+}
+
+// NewWithDriver is like [New] for a connection pool that does not use database/sql.
+func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], error) {
 	errs := c.check(d)
-	if db == nil {
+	if driver == nil {
 		errs = errors.Join(fmt.Errorf("%w: db is nil", token.ErrInvalid), errs)
 	}
 	if errs != nil {
@@ -94,21 +105,27 @@ func New(db *sql.DB, d Dialect, c Config) (*Guard, error) {
 	if c.IdleTimeout == 0 {
 		c.IdleTimeout = DefaultIdleTimeout
 	}
-	return &Guard{
-		db:          db,
-		queries:     d.queries(),
+	db := d.database(c.IdleTimeout)
+	return &Guard[Tx]{
+		driver:      driver,
+		dialect:     d,
+		queries:     db.queries(),
 		isolation:   c.Isolation,
-		database:    d.database(c.IdleTimeout),
+		database:    db,
 		maxAttempts: c.MaxAttempts,
 		backoff:     backoff,
 	}, nil
 }
 
-// Do runs fn in a transaction and commits its writes together with the raised
-// fence and the receipt, which holds the value returned by fn. If
-// w.IdempotencyKey is already recorded, Do raises the fence if necessary and
-// returns the original receipt without calling fn, even for a stale token. Do
-// blocks while another transaction holds the fence, until ctx is done.
+// Do runs fn in a transaction and commits its writes together with the raised fence of each
+// exclusive key of lease. Calls for one key take turns, even under the same lease: Do blocks while
+// another transaction holds the fence, until ctx is done. See [Guard.DoConcurrent] for calls that
+// do not. If you have only a token, pass a [token.Write].
+//
+// The receipt holds the token of the first key and the value returned by fn. If lease has an
+// idempotency key ([token.WithIdempotencyKey]), the receipt is recorded for each lock key. If one
+// of them has it already, Do raises the fence if necessary and returns that receipt without calling
+// fn, even for a stale token.
 //
 // The function fn must write only through tx, return every error from it, and
 // neither commit nor roll back. On MySQL it must not run DDL, which commits. It
@@ -116,51 +133,43 @@ func New(db *sql.DB, d Dialect, c Config) (*Guard, error) {
 // or panics, the transaction is rolled back.
 //
 // Besides errors from fn, the database and ctx (including its cause), Do returns:
-//   - a [*token.StaleError] if w.Token is below the fence;
-//   - [token.ErrInvalid] for invalid arguments or a value over [MaxValueBytes];
+//   - a [*token.StaleError] if the token is below the fence;
+//   - [token.ErrInvalid] if lease is shared or of a semaphore, another argument is invalid, or
+//     the value is over [MaxValueBytes];
 //   - [token.ErrUnknownOutcome] if the result of the commit is unknown;
 //   - [ErrContended], [ErrCorrupt] or [ErrTxDone].
 //
-// Any error other than ErrUnknownOutcome and ErrTxDone means that nothing was
-// written.
+// Any error other than ErrUnknownOutcome and ErrTxDone means that nothing was written. The fence is
+// then unchanged too, with one exception. If the previous holder has used DoConcurrent, or keeps
+// causing conflicts, Do may first commit the raise alone, as [Guard.Accept] does.
 //
-// On PostgreSQL, Do adds two statements to the transaction, two more with an
-// idempotency key, and up to two more for a new resource. On SQLite it adds up to
-// seven, and on MySQL up to eight.
-func (g *Guard) Do(
-	ctx context.Context, w token.Write, fn func(ctx context.Context, tx *sql.Tx) ([]byte, error),
+// For one key, Do adds two statements on PostgreSQL, three on SQLite, and up to seven on MySQL. An
+// idempotency key adds two more, or three on MySQL.
+func (g *Guard[Tx]) Do(
+	ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) ([]byte, error),
 ) (token.Receipt, error) {
-	return g.do(ctx, w, token.Write.CheckFence, fn)
+	return g.do(ctx, lease, token.Write.CheckFence, fn)
 }
 
 // DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which
-// allows one write per lease. A failed write does not use up its token.
-func (g *Guard) DoStrict(
-	ctx context.Context, w token.Write, fn func(ctx context.Context, tx *sql.Tx) ([]byte, error),
+// allows one write per lease. A failed write does not use up its token, unless the raise was
+// committed first, as described for Do.
+func (g *Guard[Tx]) DoStrict(
+	ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) ([]byte, error),
 ) (token.Receipt, error) {
-	return g.do(ctx, w, token.Write.CheckFenceStrict, fn)
+	return g.do(ctx, lease, token.Write.CheckFenceStrict, fn)
 }
 
-// Accept raises the fence of w.Resource to w.Token without writing application
-// data. A new holder calls it before reading, to fence off earlier holders. It
-// blocks and fails like [Guard.Do], and returns [token.ErrInvalid] if w has an
-// idempotency key.
-func (g *Guard) Accept(ctx context.Context, w token.Write) error {
-	if err := w.Validate(); err != nil {
+// Accept raises the fences of lease without writing application data. A new holder calls it before
+// reading outside a fenced transaction, to fence off earlier holders. It blocks and fails like
+// [Guard.Do], and returns [token.ErrInvalid] if lease has an idempotency key.
+func (g *Guard[Tx]) Accept(ctx context.Context, lease token.Lease) error {
+	writes, err := writesWithoutKey(lease)
+	if err != nil {
 		return err
 	}
-	if w.IdempotencyKey != "" {
-		return fmt.Errorf("%w: Accept takes no idempotency key", token.ErrInvalid)
-	}
-	return g.runTx(ctx, func(tx *sql.Tx) (commit bool, err error) {
-		held, err := g.database.lockFence(ctx, tx, w)
-		if err != nil {
-			return false, err
-		}
-		if err := w.CheckFence(held.highest); err != nil {
-			return false, err
-		}
-		return g.raiseIfHigher(ctx, tx, w, held)
+	return g.retryOwnTransaction(ctx, func(tx Conn) error {
+		return raiseAlone(ctx, g.database, tx, writes, token.Write.CheckFence)
 	})
 }
 
@@ -169,27 +178,24 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 //
 // It returns [token.ErrFenceChanged] if the fence is another one. Otherwise it blocks and fails
 // like [Guard.Do], and can be retried after any error.
-func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
+func (g *Guard[Tx]) ResetFence(ctx context.Context, r token.Reset) error {
 	if err := r.Validate(); err != nil {
 		return err
 	}
-	w := token.Write{Resource: r.Resource, Token: r.To}
-	return g.runTx(ctx, func(tx *sql.Tx) (commit bool, err error) {
-		held, err := g.database.lockFence(ctx, tx, w)
-		if err != nil {
-			return false, err
+	writes := []token.Write{{Resource: r.Resource, Token: r.To}}
+	unchanged := func(_ token.Write, highest token.Token) error { return r.CheckFence(highest) }
+	return g.retryOwnTransaction(ctx, func(tx Conn) error {
+		if err := raiseAlone(ctx, g.database, tx, writes, unchanged); err != nil {
+			return err
 		}
-		if err := r.CheckFence(held.highest); err != nil {
-			return false, err
+		if _, err := tx.Exec(ctx, g.queries.resetFence, int64(r.To), r.Resource); err != nil {
+			return fmt.Errorf("sqlfence: reset fence: %w", err)
 		}
-		if _, err := tx.ExecContext(ctx, g.queries.resetFence, int64(r.To), r.Resource); err != nil {
-			return false, fmt.Errorf("sqlfence: reset fence: %w", err)
-		}
-		return true, nil
+		return nil
 	})
 }
 
-// Read checks t against the fence of resource and calls fn in the same read-only
+// Read checks each key of lease against its fence, and calls fn in the same read-only
 // transaction. It is for holders of a shared lease and does not raise the fence,
 // so a stale writer can still write between two calls.
 //
@@ -198,68 +204,59 @@ func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
 // without a write-ahead log. The function fn must not write, commit or roll back,
 // and runs again after a conflict.
 //
-// Read returns a [*token.StaleError] if t is below the fence, the error from fn,
+// Read returns a [*token.StaleError] if a token is below the fence, the error from fn,
 // or one of the errors of [Guard.Highest].
-func (g *Guard) Read(
-	ctx context.Context, resource string, t token.Token, fn func(ctx context.Context, tx *sql.Tx) error,
-) error {
-	w := token.Write{Resource: resource, Token: t}
-	if err := w.Validate(); err != nil {
+func (g *Guard[Tx]) Read(ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) error) error {
+	reads, err := token.ReadsOf(lease)
+	if err != nil {
 		return err
 	}
 	if fn == nil {
-		return fmt.Errorf("%w: nil function for resource %.64q", token.ErrInvalid, resource)
+		return fmt.Errorf("%w: nil function for resource %.64q", token.ErrInvalid, reads[0].Resource)
 	}
-	return guard.WithContextError(ctx, g.retry(ctx, func() error {
-		tx, err := g.db.BeginTx(ctx, &sql.TxOptions{Isolation: g.database.snapshotLevel(), ReadOnly: true})
+	options := sql.TxOptions{Isolation: g.dialect.nearestLevel(sql.LevelRepeatableRead), ReadOnly: true}
+	return g.retry(ctx, func() error {
+		native, err := g.driver.Begin(ctx, options)
 		if err != nil {
 			return fmt.Errorf("sqlfence: begin: %w", err)
 		}
-		defer func() { _ = tx.Rollback() }()
-		highest, err := g.loadFence(ctx, tx, resource)
-		if err != nil {
-			return err
+		tx := g.driver.Adapt(native)
+		defer tx.Rollback(ctx)
+		for _, read := range reads {
+			current, err := loadFence(ctx, g.database, tx, read.Resource)
+			if err != nil {
+				return err
+			}
+			if err := current.check(read, token.Write.CheckFence); err != nil {
+				return err
+			}
 		}
-		if err := w.CheckFence(highest); err != nil {
-			return err
-		}
-		return fn(ctx, tx)
-	}))
+		return fn(ctx, native)
+	})
 }
 
-// Highest returns the highest committed token for resource, or zero if there is
-// none. It runs one query and does not lock the fence. Errors wrap
+// Highest returns the highest committed token for resource, or zero if there is none. After
+// [Guard.PruneFences], a resource without a fence may report the token of one that was pruned.
+//
+// Highest runs one query and does not lock the fence. Errors wrap
 // [token.ErrInvalid], [ErrCorrupt], [ErrContended] or a database error.
-func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
+func (g *Guard[Tx]) Highest(ctx context.Context, resource string) (token.Token, error) {
 	if err := guard.ValidateResource(resource); err != nil {
 		return 0, err
 	}
-	var highest token.Token
+	var current fence
 	err := g.retry(ctx, func() (err error) {
-		highest, err = g.loadFence(ctx, g.db, resource)
+		current, err = loadFence(ctx, g.database, g.driver, resource)
 		return err
 	})
-	return highest, guard.WithContextError(ctx, err)
-}
-
-// loadFence reads the fence without locking it. It returns zero if there is none.
-func (g *Guard) loadFence(ctx context.Context, q querier, resource string) (token.Token, error) {
-	var column any
-	err := q.QueryRowContext(ctx, g.queries.highest, resource).Scan(&column)
-	if errors.Is(err, sql.ErrNoRows) {
-		return 0, nil
-	}
-	if err != nil {
-		return 0, fmt.Errorf("sqlfence: read fence: %w", err)
-	}
-	return guard.ReadToken("fence", resource, column)
+	return current.highest, err
 }
 
 // Receipt returns the stored receipt for key, with Replayed set, and reports
 // whether there is one. Call it after [Guard.Accept] to skip expensive work that
 // an earlier holder has completed. Its cost and errors are those of
 // [Guard.Highest].
-func (g *Guard) Receipt(
+func (g *Guard[Tx]) Receipt(
 	ctx context.Context, resource string, key token.IdempotencyKey,
 ) (receipt token.Receipt, found bool, err error) {
 	if err := guard.ValidateIdempotencyKey(resource, key); err != nil {
@@ -268,114 +265,161 @@ func (g *Guard) Receipt(
 	w := token.Write{Resource: resource, IdempotencyKey: key}
 	err = g.retry(ctx, func() error {
 		var err error
-		receipt, found, err = g.loadReceipt(ctx, g.db, w)
+		receipt, found, err = queryReceipt(ctx, g.driver, g.queries.loadReceipt, w)
 		return err
 	})
-	return receipt, found, guard.WithContextError(ctx, err)
+	return receipt, found, err
 }
 
-func (g *Guard) do(
-	ctx context.Context, w token.Write, check func(token.Write, token.Token) error,
-	fn func(ctx context.Context, tx *sql.Tx) ([]byte, error),
+// starvedAttempts is the number of conflicts on the fence after which Do commits the raise alone;
+// see errOldSnapshot. They take about 0.6 s of backoff. A burst of writers ends sooner, and then
+// the raise and the write still commit together.
+const starvedAttempts = 12
+
+func (g *Guard[Tx]) do(
+	ctx context.Context, lease token.Lease, r rule, fn func(context.Context, Tx) ([]byte, error),
 ) (token.Receipt, error) {
-	if err := w.Validate(); err != nil {
-		return token.Receipt{}, err
-	}
-	if fn == nil {
-		return token.Receipt{}, fmt.Errorf("%w: nil function for resource %q", token.ErrInvalid, w.Resource)
-	}
-	var receipt token.Receipt
-	err := g.runTx(ctx, func(tx *sql.Tx) (commit bool, err error) {
-		held, err := g.database.lockFence(ctx, tx, w)
+	conflicts := 0
+	return g.write(ctx, lease, fn, func(writes []token.Write) (receipt token.Receipt, err error) {
+		var mustRaiseAlone bool
+		work := func(native Tx, tx Conn) error {
+			mark, err := raiseBeforeReads(ctx, g.database, tx, writes, r)
+			if errors.Is(err, errOldSnapshot) {
+				conflicts++
+				starved := conflicts == min(starvedAttempts, g.maxAttempts)
+				mustRaiseAlone = starved || errors.Is(err, errPredecessorRegistered)
+			}
+			if err != nil {
+				return err
+			}
+			receipt, err = g.applyOnce(ctx, native, writes, mark, fn)
+			return err
+		}
+		err = g.transaction(ctx, g.isolation, work)
+		if !mustRaiseAlone {
+			return receipt, err
+		}
+		err = g.ownTransaction(ctx, func(tx Conn) error { return raiseAlone(ctx, g.database, tx, writes, r) })
 		if err != nil {
-			return false, err
+			return token.Receipt{}, err
 		}
-		var found bool
-		receipt, found, err = g.loadReceipt(ctx, tx, w)
-		if err != nil {
-			return false, err
-		}
-		if found {
-			return g.raiseIfHigher(ctx, tx, w, held)
-		}
-		if err := check(w, held.highest); err != nil {
-			return false, err
-		}
-		value, err := fn(ctx, tx)
-		if err != nil {
-			return false, err
-		}
-		if len(value) > MaxValueBytes {
-			return false, fmt.Errorf("%w: value of %d bytes exceeds the limit of %d",
-				token.ErrInvalid, len(value), MaxValueBytes)
-		}
-		// Raise the fence after fn, not before. If fn ended the transaction, or ignored an
-		// error that ended it, the fence row is no longer locked, and a newer holder may
-		// have written. raise detects this and returns ErrTxDone, so that Do does not record
-		// a receipt and report success.
-		if err := g.database.raise(ctx, tx, w, held); err != nil {
-			return false, err
-		}
-		receipt = token.Receipt{Token: w.Token, Value: nilIfEmpty(value)}
-		return true, g.saveReceipt(ctx, tx, w, value)
+		r = token.Write.CheckFence // the strict rule has passed, and would now reject our own raise
+		err = g.transaction(ctx, g.isolation, work)
+		return receipt, err
 	})
+}
+
+// write validates the arguments of a write, and retries attempt. If the token is stale, it looks
+// for a receipt, because token.ErrStale would imply that no earlier attempt was applied.
+func (g *Guard[Tx]) write(
+	ctx context.Context, lease token.Lease, fn func(context.Context, Tx) ([]byte, error),
+	attempt func([]token.Write) (token.Receipt, error),
+) (token.Receipt, error) {
+	writes, err := token.WritesOf(lease)
 	if err != nil {
 		return token.Receipt{}, err
 	}
-	return receipt, nil
-}
-
-// raiseIfHigher raises the fence and requests a commit only if w.Token exceeds
-// it.
-func (g *Guard) raiseIfHigher(ctx context.Context, tx *sql.Tx, w token.Write, held fence) (commit bool, err error) {
-	if w.Token <= held.highest {
-		return false, nil
+	if fn == nil {
+		return token.Receipt{}, fmt.Errorf("%w: nil function for resource %q", token.ErrInvalid, writes[0].Resource)
 	}
-	return true, g.database.raise(ctx, tx, w, held)
-}
-
-// runTx runs work in a transaction and retries on conflicts.
-func (g *Guard) runTx(ctx context.Context, work func(*sql.Tx) (commit bool, err error)) error {
-	return guard.WithContextError(ctx, g.retry(ctx, func() error { return g.transaction(ctx, work) }))
+	var receipt token.Receipt
+	err = g.retry(ctx, func() (err error) {
+		receipt, err = attempt(writes)
+		return err
+	})
+	if err == nil {
+		return receipt, nil
+	}
+	if errors.Is(err, token.ErrStale) {
+		for _, w := range withKey(writes) {
+			receipt, found, err := g.Receipt(ctx, w.Resource, w.IdempotencyKey)
+			if err != nil || found {
+				return receipt, err
+			}
+		}
+	}
+	return token.Receipt{}, err
 }
 
 // MaxValueBytes is the maximum length of the value returned by a write function.
 const MaxValueBytes = 64 << 10
 
-// loadReceipt looks up w.IdempotencyKey. While the fence is locked, no other
-// transaction can insert it.
-func (g *Guard) loadReceipt(ctx context.Context, q querier, w token.Write) (receipt token.Receipt, found bool, err error) {
-	if w.IdempotencyKey == "" {
-		return token.Receipt{}, false, nil
+// applyOnce calls fn and records its receipt, unless there is one already. If mark is empty, it
+// marks the transaction first.
+func (g *Guard[Tx]) applyOnce(
+	ctx context.Context, native Tx, writes []token.Write, mark string, fn func(context.Context, Tx) ([]byte, error),
+) (_ token.Receipt, err error) {
+	tx := g.driver.Adapt(native)
+	if mark == "" {
+		if mark, err = g.database.mark(ctx, tx); err != nil {
+			return token.Receipt{}, fmt.Errorf("sqlfence: begin: %w", err)
+		}
 	}
-	var column any
-	var value []byte
-	err = q.QueryRowContext(ctx, g.queries.loadReceipt, w.Resource, string(w.IdempotencyKey)).Scan(&column, &value)
-	if errors.Is(err, sql.ErrNoRows) {
-		return token.Receipt{}, false, nil
+	keyed := withKey(writes)
+	for _, w := range keyed {
+		receipt, found, err := g.lockReceipt(ctx, tx, w)
+		if err != nil || found {
+			return receipt, err
+		}
 	}
+	value, err := fn(ctx, native)
 	if err != nil {
-		return token.Receipt{}, false, fmt.Errorf("sqlfence: read receipt: %w", err)
+		return token.Receipt{}, err
 	}
-	t, err := guard.ReadToken(fmt.Sprintf("operation %q", w.IdempotencyKey), w.Resource, column)
-	if err != nil {
-		return token.Receipt{}, false, err
+	if len(value) > MaxValueBytes {
+		return token.Receipt{}, fmt.Errorf("%w: value of %d bytes exceeds the limit of %d",
+			token.ErrInvalid, len(value), MaxValueBytes)
 	}
-	return token.Receipt{Token: t, Value: nilIfEmpty(value), Replayed: true}, true, nil
-}
-
-func (g *Guard) saveReceipt(ctx context.Context, tx *sql.Tx, w token.Write, value []byte) error {
-	if w.IdempotencyKey == "" {
-		return nil
+	// If fn ended the transaction, or ignored an error that ended it, the locks are gone, and a newer
+	// holder may have written. We must not record a receipt and report success.
+	if err := g.database.checkMark(ctx, tx, mark); err != nil {
+		return token.Receipt{}, fmt.Errorf("sqlfence: after the write function: %w", wrapTxDone(err))
 	}
 	if value == nil {
 		value = []byte{} // nil would be NULL
 	}
-	_, err := tx.ExecContext(ctx, g.queries.saveReceipt, w.Resource, string(w.IdempotencyKey), int64(w.Token), value)
-	if err != nil {
-		return fmt.Errorf("sqlfence: save receipt: %w", wrapTxDone(err))
+	for _, w := range keyed {
+		_, err := tx.Exec(ctx, g.queries.saveReceipt, int64(w.Token), value, w.Resource, string(w.IdempotencyKey))
+		if err != nil {
+			return token.Receipt{}, fmt.Errorf("sqlfence: save receipt: %w", wrapTxDone(err))
+		}
 	}
-	return nil
+	return token.Receipt{Token: writes[0].Token, Value: nilIfEmpty(value)}, nil
+}
+
+// withKey returns the writes that have an idempotency key.
+func withKey(writes []token.Write) []token.Write {
+	return slices.DeleteFunc(slices.Clone(writes), func(w token.Write) bool { return w.IdempotencyKey == "" })
+}
+
+// lockReceipt locks the row of w.IdempotencyKey, so that another attempt waits for this one. The
+// fence does not ensure that, because concurrent transactions do not lock it. A new row has no
+// value, and does not count as a receipt even if the write function commits it.
+func (g *Guard[Tx]) lockReceipt(ctx context.Context, tx Conn, w token.Write) (_ token.Receipt, found bool, _ error) {
+	if create := g.queries.createReceipt; create != "" {
+		if _, err := tx.Exec(ctx, create, w.Resource, string(w.IdempotencyKey)); err != nil {
+			return token.Receipt{}, false, fmt.Errorf("sqlfence: create receipt: %w", err)
+		}
+	}
+	return queryReceipt(ctx, tx, g.queries.lockReceipt, w)
+}
+
+// queryReceipt runs queries.loadReceipt or queries.lockReceipt.
+func queryReceipt(ctx context.Context, c Conn, query string, w token.Write) (_ token.Receipt, found bool, _ error) {
+	var column any
+	var value []byte
+	args := []any{w.Resource, string(w.IdempotencyKey)}
+	if _, err := queryRow(ctx, c, query, args, &found, &column, &value); err != nil {
+		return token.Receipt{}, false, fmt.Errorf("sqlfence: read receipt: %w", err)
+	}
+	if !found {
+		return token.Receipt{}, false, nil
+	}
+	t, err := readToken(fmt.Sprintf("operation %q", w.IdempotencyKey), w.Resource, column)
+	if err != nil {
+		return token.Receipt{}, false, err
+	}
+	return token.Receipt{Token: t, Value: nilIfEmpty(value), Replayed: true}, true, nil
 }
 
 // nilIfEmpty keeps original and replayed receipts equal, however the driver
@@ -385,49 +429,4 @@ func nilIfEmpty(value []byte) []byte {
 		return nil
 	}
 	return value
-}
-
-// MaxPruneRows is the batch size of [Guard.Prune].
-const MaxPruneRows = 1000
-
-// Prune deletes receipts older than age, measured by the database's clock, and
-// returns how many it deleted, even on error. Receipts accumulate until they are
-// pruned. Fences are never deleted.
-//
-// A retry of a pruned operation is applied again unless its token is stale, so
-// age must exceed the longest retry period plus any forward clock jump. An age
-// below one millisecond returns [token.ErrInvalid].
-//
-// Prune deletes the oldest receipts first, in separate transactions of up to
-// [MaxPruneRows] rows, until it is finished or ctx is done.
-func (g *Guard) Prune(ctx context.Context, age time.Duration) (int64, error) {
-	if age < time.Millisecond {
-		return 0, fmt.Errorf("%w: age %v is less than a millisecond", token.ErrInvalid, age)
-	}
-	milliseconds := age.Milliseconds()
-	if age%time.Millisecond != 0 {
-		milliseconds++ // never prune early
-	}
-	var deleted int64
-	for {
-		var rows int64
-		err := g.retry(ctx, func() error {
-			result, err := g.db.ExecContext(ctx, g.queries.prune, milliseconds, MaxPruneRows)
-			if err != nil {
-				return fmt.Errorf("sqlfence: prune: %w", err)
-			}
-			rows, err = result.RowsAffected()
-			if err != nil {
-				return fmt.Errorf("sqlfence: prune: %w", err)
-			}
-			return nil
-		})
-		if err != nil {
-			return deleted, guard.WithContextError(ctx, err)
-		}
-		deleted += rows
-		if rows < MaxPruneRows {
-			return deleted, nil
-		}
-	}
 }

@@ -14,14 +14,13 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fakeGuard returns a guard on a fakeDB that retries without delay.
-func fakeGuard(t *testing.T, c Config) (*fakeDB, *Guard) {
+func fakeGuard(t *testing.T, c Config) (*fakeDB, *Guard[*sql.Tx]) {
 	t.Helper()
 	f, db := newFakeDB(t)
 	g, err := New(db, PostgreSQL, c)
@@ -175,7 +174,7 @@ func TestDo_EmptyValueIsNil(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, token.Receipt{Token: 5, Replayed: replayed}, receipt)
 	}
-	require.NotNil(t, f.committed.operations[[2]string{"document", "export"}].value, "the column is NOT NULL")
+	require.NotNil(t, f.committed.operations[[2]string{"document", "export"}].value, "NULL means that there is no receipt")
 }
 
 func TestDo_RollsBackOnPanic(t *testing.T) {
@@ -217,27 +216,25 @@ func TestDo_DetectsCommitByFunction(t *testing.T) {
 			return nil, end(ctx, tx)
 		})
 		require.ErrorIs(t, err, ErrTxDone, name)
-		require.Equal(t, map[string]any{"document": int64(5)}, f.committed.fences, name)
+		require.Equal(t, map[string]any{"document": int64(6)}, f.committed.fences, name)
 		require.Empty(t, f.committed.operations, name)
 	}
 }
 
-func TestGuard_NoOpDoesNotCommit(t *testing.T) {
-	f, g := fakeGuard(t, Config{})
-	ctx := context.Background()
-	_, err := g.Do(ctx, write(5, "export"), writes("text", ""))
-	require.NoError(t, err)
+func TestFence_IsOneStatementOnPostgres(t *testing.T) {
+	f, db := newFakeDB(t)
+	var sent []string
 	f.before = func(statement string) error {
-		if statement == guard.PostgresRaise || statement == commit {
-			return errors.New("unexpected statement: " + statement)
-		}
+		sent = append(sent, statement)
 		return nil
 	}
-	require.NoError(t, g.Accept(ctx, write(5, "")))
-	for _, n := range []token.Token{4, 5} {
-		receipt, err := g.Do(ctx, write(n, "export"), writes("text", ""))
+	for _, n := range []token.Token{5, 5, 6} {
+		sent = nil
+		tx, err := db.BeginTx(t.Context(), nil)
 		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 5, Replayed: true}, receipt)
+		require.NoError(t, Fence(t.Context(), tx, PostgreSQL, write(n, "")))
+		require.NoError(t, tx.Commit())
+		require.Equal(t, []string{begin, postgresRaise, commit}, sent)
 	}
 }
 
@@ -266,19 +263,19 @@ func TestGuard_CorruptRows(t *testing.T) {
 	}
 }
 
-func TestPrune_InvalidAge(t *testing.T) {
+func TestPruneReceipts_InvalidAge(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
 	f.before = func(statement string) error { panic("unexpected statement: " + statement) }
 	for _, age := range []time.Duration{-time.Hour, 0, time.Millisecond - 1} {
-		_, err := g.Prune(context.Background(), age)
+		_, err := g.PruneReceipts(context.Background(), age)
 		require.ErrorIs(t, err, token.ErrInvalid)
 	}
 }
 
-func TestPrune_Batches(t *testing.T) {
+func TestPruneReceipts_Batches(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
 	f.old = 2*MaxPruneRows + 3
-	count, err := g.Prune(context.Background(), time.Millisecond+1)
+	count, err := g.PruneReceipts(context.Background(), time.Millisecond+1)
 	require.NoError(t, err)
 	require.EqualValues(t, 2003, count)
 	require.Equal(t, [][2]any{{int64(2), int64(1000)}, {int64(2), int64(1000)}, {int64(2), int64(1000)}}, f.prunes,
@@ -286,7 +283,7 @@ func TestPrune_Batches(t *testing.T) {
 
 	f.old = MaxPruneRows + 1
 	f.before = failNth(2, stateError("57014"))
-	count, err = g.Prune(context.Background(), time.Hour)
+	count, err = g.PruneReceipts(context.Background(), time.Hour)
 	require.ErrorIs(t, err, stateError("57014"))
 	require.EqualValues(t, 1000, count)
 }
@@ -316,10 +313,10 @@ func TestRead_Errors(t *testing.T) {
 	f.committed.fences["document"] = int64(5)
 	broken := errors.New("broken")
 	fail := func(context.Context, *sql.Tx) error { return broken }
-	require.ErrorIs(t, g.Read(t.Context(), "document", 6, nil), token.ErrInvalid)
-	require.ErrorIs(t, g.Read(t.Context(), "document", 4, fail), token.ErrStale)
-	require.ErrorIs(t, g.Read(t.Context(), "document", 6, fail), broken)
+	require.ErrorIs(t, g.Read(t.Context(), write(6, ""), nil), token.ErrInvalid)
+	require.ErrorIs(t, g.Read(t.Context(), write(4, ""), fail), token.ErrStale)
+	require.ErrorIs(t, g.Read(t.Context(), write(6, ""), fail), broken)
 	f.committed.fences["document"] = int64(-1)
-	require.ErrorIs(t, g.Read(t.Context(), "document", 6, fail), ErrCorrupt)
+	require.ErrorIs(t, g.Read(t.Context(), write(6, ""), fail), ErrCorrupt)
 	require.Equal(t, 3, f.rollbacks)
 }

@@ -5,8 +5,6 @@ import (
 	"database/sql"
 	"fmt"
 	"strings"
-
-	"github.com/palisade-go/palisade/internal/guard"
 )
 
 // SchemaVersion is the schema version that this package uses.
@@ -16,75 +14,73 @@ const SchemaVersion = 1
 // your own migration tool. It returns "" if d is invalid. Table names are
 // unqualified, so PostgreSQL resolves them through search_path. The MySQL driver
 // needs multiStatements=true to run the script in one call.
-func Schema(d Dialect) string { return d.queries().schema }
+func Schema(d Dialect) string {
+	db := d.database(0)
+	if db == nil {
+		return ""
+	}
+	return db.queries().schema
+}
 
 // Migrate creates the guard's tables if necessary. It is safe to call at every
 // startup and after any error. It waits for concurrent migrations until ctx is
 // done. If the tables are current, it needs only read access. If they are newer
 // than [SchemaVersion], it returns [ErrSchema].
 func Migrate(ctx context.Context, db *sql.DB, d Dialect) error {
-	// Use read committed, where each statement takes a new snapshot. Suppose that two
-	// processes migrate at once, and the second waits for the migration lock. At a
-	// higher level, it would keep the snapshot from before the wait, and would not see
-	// the schema version that the first one committed.
-	level := sql.LevelReadCommitted
-	if d == SQLite {
-		level = sql.LevelDefault
-	}
-	g, err := New(db, d, Config{Isolation: level})
+	g, err := New(db, d, Config{})
 	if err != nil {
 		return err
 	}
-	found := 0
+	var current bool
 	err = g.retry(ctx, func() error {
-		found, err = g.version(ctx, db)
+		current, err = g.schemaIsCurrent(ctx, g.driver)
 		return err
 	})
-	if err != nil || found == SchemaVersion {
-		return guard.WithContextError(ctx, err)
+	if err != nil || current {
+		return err
 	}
-	return g.runTx(ctx, func(tx *sql.Tx) (commit bool, err error) {
+	return g.retryOwnTransaction(ctx, func(tx Conn) error {
 		if lock := g.queries.lockMigrations; lock != "" {
-			if _, err := tx.ExecContext(ctx, lock); err != nil {
-				return false, fmt.Errorf("sqlfence: acquire migration lock: %w", err)
+			if _, err := tx.Exec(ctx, lock); err != nil {
+				return fmt.Errorf("sqlfence: acquire migration lock: %w", err)
 			}
 		}
-		if _, err := g.version(ctx, tx); err != nil {
-			return false, err
+		// Another process may have migrated while this one waited for the lock.
+		if current, err := g.schemaIsCurrent(ctx, tx); err != nil || current {
+			return err
 		}
-		for _, statement := range statements(g.queries.schema) {
-			if _, err := tx.ExecContext(ctx, statement); err != nil {
-				return false, fmt.Errorf("sqlfence: create tables: %w", err)
-			}
+		if err := execAll(ctx, tx, statements(g.queries.schema)...); err != nil {
+			return fmt.Errorf("sqlfence: create tables: %w", err)
 		}
-		return true, nil
+		return nil
 	})
 }
 
-// querier is a *sql.DB or *sql.Tx.
-type querier interface {
-	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
-}
-
-// version returns the installed schema version, or zero if there is none.
-func (g *Guard) version(ctx context.Context, q querier) (int, error) {
+// schemaIsCurrent reports whether the tables have SchemaVersion and their initial rows.
+func (g *Guard[Tx]) schemaIsCurrent(ctx context.Context, c Conn) (bool, error) {
 	var exists bool
-	if err := q.QueryRowContext(ctx, g.queries.exists).Scan(&exists); err != nil {
-		return 0, fmt.Errorf("sqlfence: check for tables: %w", err)
+	if _, err := queryRow(ctx, c, g.queries.exists, nil, &exists); err != nil {
+		return false, fmt.Errorf("sqlfence: check for tables: %w", err)
 	}
 	if !exists {
-		return 0, nil
+		return false, nil
 	}
 	var version sql.Null[int]
-	err := q.QueryRowContext(ctx, `SELECT max(version) FROM palisade_schema`).Scan(&version)
-	if err != nil {
-		return 0, fmt.Errorf("sqlfence: read schema version: %w", err)
+	if _, err := queryRow(ctx, c, `SELECT max(version) FROM palisade_schema`, nil, &version); err != nil {
+		return false, fmt.Errorf("sqlfence: read schema version: %w", err)
 	}
 	if version.V > SchemaVersion {
-		return 0, fmt.Errorf("%w: found version %d, want at most %d",
+		return false, fmt.Errorf("%w: found version %d, want at most %d",
 			ErrSchema, version.V, SchemaVersion)
 	}
-	return version.V, nil
+	if version.V < SchemaVersion {
+		return false, nil
+	}
+	var floors int
+	if _, err := queryRow(ctx, c, `SELECT count(*) FROM palisade_floor`, nil, &floors); err != nil {
+		return false, fmt.Errorf("sqlfence: count floors: %w", err)
+	}
+	return floors == floorBuckets, nil
 }
 
 // statements splits a schema for drivers that accept one statement at a time. The

@@ -22,10 +22,11 @@ func TestSchema_Golden(t *testing.T) {
 		require.Equal(t, comments.ReplaceAllString(string(want), ""), comments.ReplaceAllString(Schema(d), ""))
 	}
 	require.Empty(t, Schema(0))
+	require.EqualValues(t, 0x26, bucketOf("123456789"), "stored floors depend on the hash")
 }
 
 func TestSchema_Statements(t *testing.T) {
-	for d, count := range map[Dialect]int{PostgreSQL: 5, SQLite: 5, MySQL: 4} {
+	for d, count := range map[Dialect]int{PostgreSQL: 8, SQLite: 7, MySQL: 7} {
 		list := statements(Schema(d))
 		require.Len(t, list, count, "%v", d)
 		for _, statement := range list {

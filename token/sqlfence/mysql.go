@@ -2,13 +2,12 @@ package sqlfence
 
 import (
 	"context"
-	"crypto/rand"
 	"database/sql"
 	_ "embed" // the schema
-	"errors"
 	"fmt"
+	"math"
+	"math/rand/v2"
 
-	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -22,107 +21,132 @@ var mysqlSchema string
 // Two transactions can hold the same gap lock. Each would then try to insert the row
 // and wait for the other's lock, which is a deadlock.
 const (
-	mysqlCreate = `INSERT INTO palisade_fence (resource, token, revision) VALUES (?, ?, 0)
+	mysqlCreate = `INSERT INTO palisade_fence (resource, token, revision, at) VALUES (?, ?, 0, utc_timestamp(6))
 ON DUPLICATE KEY UPDATE revision = revision`
-	mysqlLock     = `SELECT token, revision FROM palisade_fence WHERE resource = ? FOR UPDATE`
-	mysqlSnapshot = `SELECT count(*) FROM palisade_fence WHERE resource = ? AND revision = ?`
-	mysqlRaise    = `UPDATE palisade_fence SET token = greatest(token, ?), revision = revision + 1 WHERE resource = ?`
+	mysqlLock          = `SELECT token, revision, registered FROM palisade_fence WHERE resource = ? FOR UPDATE`
+	mysqlSnapshot      = `SELECT 1 FROM palisade_fence WHERE resource = ? AND revision = ?`
+	mysqlLockFloor     = `SELECT token, revision FROM palisade_floor WHERE bucket = ? LOCK IN SHARE MODE`
+	mysqlFloorSnapshot = `SELECT 1 FROM palisade_floor WHERE bucket = ? AND revision = ?`
+	mysqlRaise         = `UPDATE palisade_fence SET token = greatest(token, ?), revision = ?, at = utc_timestamp(6) WHERE resource = ?`
 )
 
 // Migrations need no lock: each statement is atomic and idempotent, and the last
 // one records the version.
-var mysqlQueries = queries{
-	schema: mysqlSchema,
-	exists: `SELECT count(*) > 0 FROM information_schema.tables
-WHERE table_schema = database() AND table_name = 'palisade_schema'`,
-	loadReceipt: `SELECT token, value FROM palisade_operation WHERE resource = ? AND operation = ?`,
-	saveReceipt: `INSERT INTO palisade_operation (resource, operation, token, value, at)
-VALUES (?, ?, ?, ?, utc_timestamp(6))`,
-	prune: `DELETE FROM palisade_operation
-WHERE at < utc_timestamp(6) - INTERVAL (? * 1000) MICROSECOND ORDER BY at LIMIT ?`,
-	highest:    `SELECT token FROM palisade_fence WHERE resource = ?`,
-	resetFence: `UPDATE palisade_fence SET token = ? WHERE resource = ?`,
-}
+var mysqlQueries = func() *queries {
+	s := syntax{
+		now:        `utc_timestamp(6)`,
+		ago:        `utc_timestamp(6) - INTERVAL (? * 1000) MICROSECOND`,
+		skipLocked: ` FOR UPDATE SKIP LOCKED`,
+		byKey:      ` FORCE INDEX (PRIMARY)`,
+	}
+	q := newQueries(s)
+	q.schema = mysqlSchema
+	q.exists = `SELECT count(*) > 0 FROM information_schema.tables
+WHERE table_schema = database() AND table_name = 'palisade_schema'`
+	q.createReceipt = `INSERT INTO palisade_operation (resource, operation, at) VALUES (?, ?, ` + s.now + `)
+ON DUPLICATE KEY UPDATE token = token`
+	q.lockReceipt = q.loadReceipt + ` FOR UPDATE`
+	q.saveReceipt = `UPDATE palisade_operation SET token = ?, value = ?, at = ` + s.now + ` WHERE resource = ? AND operation = ?`
+	q.pruneReceipts = `DELETE FROM palisade_operation WHERE at < ` + s.ago + ` ORDER BY at LIMIT ?`
+	q.lockRegistration = `SELECT 1 FROM palisade_registration WHERE resource = ? AND token = ? LOCK IN SHARE MODE`
+	q.deleteFences = `DELETE palisade_fence FROM palisade_fence` + s.byKey + ` WHERE ` + inBatch
+	return q
+}()
 
-var errOldSnapshot = errors.New("sqlfence: resource was written after the transaction's snapshot")
+// mysqlRecordChanged is ER_CHECKREAD, from MariaDB's innodb_snapshot_isolation.
+const mysqlRecordChanged = 1020
 
-// lockFence also sets a savepoint, which lets raise detect that a deadlock or DDL
-// has ended the transaction.
-func (mysql) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (found fence, err error) {
-	if _, err := tx.ExecContext(ctx, mysqlCreate, w.Resource, int64(w.Token)); err != nil {
-		return found, fmt.Errorf("sqlfence: lock fence: %w", err)
+func (mysql) queries() *queries { return mysqlQueries }
+
+func (mysql) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
+	if _, err := tx.Exec(ctx, mysqlCreate, w.Resource, int64(w.Token)); err != nil {
+		return fence{}, err
 	}
 	var column any
-	var revision int64
-	if err := tx.QueryRowContext(ctx, mysqlLock, w.Resource).Scan(&column, &revision); err != nil {
-		return found, fmt.Errorf("sqlfence: read fence: %w", err)
+	var revision, registered int64
+	if _, err := queryRow(ctx, tx, mysqlLock, []any{w.Resource}, &column, &revision, &registered); err != nil {
+		return fence{}, err
 	}
-	found.highest, err = guard.ReadToken("fence", w.Resource, column)
+	hasRow := revision != 0 // only mysqlCreate writes zero
+	snapshotQuery := mysqlSnapshot
+	var key any = w.Resource
+	var floor sql.Null[int64]
+	if !hasRow {
+		snapshotQuery = mysqlFloorSnapshot
+		key = bucketOf(w.Resource)
+		if _, err := queryRow(ctx, tx, mysqlLockFloor, []any{key}, &floor, &revision); err != nil {
+			return fence{}, err
+		}
+	}
+	previous, err := readFence(w.Resource, hasRow, column, floor)
+	previous.registered = token.Token(registered)
 	if err != nil {
-		return found, err
+		return fence{}, err
 	}
-	switch {
-	case revision == 0 && found.highest == w.Token:
-		// The row is new. The upsert creates it with w.Token and revision zero, and raise
-		// increments the revision.
-		//
-		// Revision zero alone does not prove that we created it. Another holder may have
-		// created the row and then run DDL, which commits implicitly, before raise. That
-		// holder's token must still count as the fence.
-		found.highest = 0
-	case found.highest <= w.Token:
-		// At repeatable read, a locking read returns the latest row, while plain reads use
-		// the transaction's snapshot. Suppose that this transaction takes its snapshot,
-		// another holder commits a write, and we then lock the fence. The token check
-		// passes, but the application would read data from before that write and overwrite
-		// it. Every write increments the revision, so check that the snapshot has the
-		// revision that we locked.
-		var current bool
-		if err := tx.QueryRowContext(ctx, mysqlSnapshot, w.Resource, revision).Scan(&current); err != nil {
-			return found, fmt.Errorf("sqlfence: check snapshot: %w", err)
-		}
-		if !current {
-			return found, errOldSnapshot
-		}
+
+	// At repeatable read, a locking read returns the latest row, while plain reads use
+	// the transaction's snapshot. Suppose that this transaction takes its snapshot,
+	// another holder commits a write, and we then lock the fence. The token check
+	// passes, but the application would read data from before that write and overwrite
+	// it. Every write changes the revision, so check that the snapshot has the
+	// revision that we locked.
+	current, err := queryRow(ctx, tx, snapshotQuery, []any{key, revision}, new(int))
+	if err != nil {
+		return fence{}, err
 	}
-	// The name is unique because a write function may call Fence, and MySQL replaces
-	// a savepoint of the same name.
-	found.savepoint = "palisade_" + rand.Text()
-	if _, err := tx.ExecContext(ctx, `SAVEPOINT `+found.savepoint); err != nil {
-		return found, fmt.Errorf("sqlfence: create savepoint: %w", err)
+	if !current && w.Token >= previous.highest { // a stale token gets the more useful error
+		return fence{}, errOldSnapshot
 	}
-	return found, nil
+	// The revision is random, because a counter would start again after the row has been pruned.
+	newRevision := 1 + rand.Int64N(math.MaxInt64)
+	_, err = tx.Exec(ctx, mysqlRaise, int64(w.Token), newRevision, w.Resource)
+	return previous, err
 }
 
-func (mysql) raise(ctx context.Context, tx *sql.Tx, w token.Write, held fence) error {
-	if _, err := tx.ExecContext(ctx, `RELEASE SAVEPOINT `+held.savepoint); err != nil {
-		const noSavepoint = 1305 // ER_SP_DOES_NOT_EXIST
-		if mysqlNumber(err) == noSavepoint {
-			return fmt.Errorf("%w: %w", ErrTxDone, err)
-		}
-		return fmt.Errorf("sqlfence: release savepoint: %w", wrapTxDone(err))
-	}
-	result, err := tx.ExecContext(ctx, mysqlRaise, int64(w.Token), w.Resource)
-	if err != nil {
-		return fmt.Errorf("sqlfence: raise fence: %w", wrapTxDone(err))
-	}
-	return checkRaised(result)
+// mark sets a savepoint, which is lost if a deadlock or DDL ends the transaction. The name is
+// unique because a write function may call Fence, and MySQL replaces a savepoint of the same name.
+func (mysql) mark(ctx context.Context, tx Conn) (string, error) {
+	savepoint := fmt.Sprintf("palisade_%x", rand.Uint64())
+	return savepoint, execAll(ctx, tx, `SAVEPOINT `+savepoint)
 }
 
-func (mysql) snapshotLevel() sql.IsolationLevel { return sql.LevelRepeatableRead }
+func (mysql) checkMark(ctx context.Context, tx Conn, mark string) error {
+	const noSavepoint = 1305 // ER_SP_DOES_NOT_EXIST
+	_, err := tx.Exec(ctx, `RELEASE SAVEPOINT `+mark)
+	if mysqlNumber(err) == noSavepoint {
+		return fmt.Errorf("%w: %w", ErrTxDone, err)
+	}
+	return err
+}
+
+// checkActive relies on a savepoint not outlasting its statement in autocommit mode.
+func (m mysql) checkActive(ctx context.Context, tx Conn) error {
+	mark, err := m.mark(ctx, tx)
+	if err != nil {
+		return err
+	}
+	return m.checkMark(ctx, tx, mark)
+}
+
+// readsLatest is false because MySQL's variables show only the isolation level of the session.
+func (mysql) readsLatest(context.Context, Conn) (bool, error) { return false, nil }
+
+func (mysql) restart(ctx context.Context, tx Conn) error {
+	return execAll(ctx, tx, `ROLLBACK`, `SET TRANSACTION ISOLATION LEVEL READ COMMITTED`, `START TRANSACTION`)
+}
 
 // mysqlNumber returns the number of a go-sql-driver/mysql error, or zero.
 func mysqlNumber(err error) int { return driverCode(err, "Number", "SQLState") }
 
 func (mysql) retryable(err error) bool {
 	switch mysqlNumber(err) {
-	case 1020, // ER_CHECKREAD, from MariaDB's innodb_snapshot_isolation
+	case mysqlRecordChanged,
 		1205, // ER_LOCK_WAIT_TIMEOUT
 		1213, // ER_LOCK_DEADLOCK
 		1412: // ER_TABLE_DEF_CHANGED
 		return true
 	}
-	return errors.Is(err, errOldSnapshot)
+	return false
 }
 
 // notCommitted matches conflicts. MySQL has no deferred constraints.

@@ -12,24 +12,33 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// transaction runs work once and commits if work requests it. Otherwise it rolls
-// back, even on a panic.
-func (g *Guard) transaction(ctx context.Context, work func(*sql.Tx) (commit bool, err error)) error {
-	tx, err := g.db.BeginTx(ctx, &sql.TxOptions{Isolation: g.isolation})
+// retryOwnTransaction is like ownTransaction, but retries conflicts.
+func (g *Guard[Tx]) retryOwnTransaction(ctx context.Context, work func(Conn) error) error {
+	return g.retry(ctx, func() error { return g.ownTransaction(ctx, work) })
+}
+
+// ownTransaction runs a transaction that uses only the guard's tables. It uses read committed, so
+// that after waiting for a lock, it sees the other transaction's changes instead of conflicting.
+func (g *Guard[Tx]) ownTransaction(ctx context.Context, work func(Conn) error) error {
+	level := g.dialect.nearestLevel(sql.LevelReadCommitted)
+	return g.transaction(ctx, level, func(_ Tx, tx Conn) error { return work(tx) })
+}
+
+// transaction runs work once and commits if it succeeds. Otherwise it rolls back, even on a panic.
+func (g *Guard[Tx]) transaction(ctx context.Context, level sql.IsolationLevel, work func(Tx, Conn) error) error {
+	native, err := g.driver.Begin(ctx, sql.TxOptions{Isolation: level})
 	if err != nil {
 		return fmt.Errorf("sqlfence: begin: %w", err)
 	}
-	// If the rollback fails, the connection is lost and the database rolls back
-	// anyway.
-	defer func() { _ = tx.Rollback() }()
-	commit, err := work(tx)
-	if err != nil || !commit {
+	tx := g.driver.Adapt(native)
+	defer tx.Rollback(ctx)
+	if err := work(native, tx); err != nil {
 		return err
 	}
 	if ctx.Err() != nil {
 		return fmt.Errorf("sqlfence: before commit: %w", ctx.Err())
 	}
-	err = tx.Commit()
+	err = tx.Commit(ctx)
 	switch {
 	case err == nil:
 		return nil
@@ -72,12 +81,13 @@ func backoff(ctx context.Context, n int) error {
 
 // retry calls attempt until it succeeds, fails with an error that is not
 // retryable, or has run maxAttempts times.
-func (g *Guard) retry(ctx context.Context, attempt func() error) error {
+func (g *Guard[Tx]) retry(ctx context.Context, attempt func() error) (err error) {
+	defer func() { err = guard.WithContextError(ctx, err) }()
 	for n := 1; ; n++ {
 		err := attempt()
 		switch {
-		case err == nil || !g.database.retryable(err):
-			return guard.WithMigrateHint(err)
+		case err == nil || !isConflict(g.database, err):
+			return withMigrateHint(err)
 		case n >= g.maxAttempts:
 			return fmt.Errorf("%w after %d attempts: %w", ErrContended, n, err)
 		}

@@ -12,7 +12,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -85,7 +84,7 @@ func TestDo_FailsAtEveryStatement(t *testing.T) {
 			require.Equal(t, []string{"text"}, f.committed.data, "%s: exactly once", name)
 			require.Equal(t, map[string]any{"document": int64(6)}, f.committed.fences, name)
 		}
-		require.Equal(t, 8, failures, "begin, lock, create, load receipt, write, raise, save receipt, commit")
+		require.Equal(t, 7, failures, "begin, raise, lock receipt, write, check mark, save receipt, commit")
 	}
 }
 
@@ -165,7 +164,7 @@ func TestCommit_RacingCancelIsDefinite(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
 	f.before = failOn(commit, errors.New("sent"))
 	ctx := &lateCancelContext{Context: context.Background()}
-	err := g.transaction(ctx, func(tx *sql.Tx) (bool, error) { return true, tx.Rollback() })
+	err := g.transaction(ctx, sql.LevelDefault, func(tx *sql.Tx, _ Conn) error { return tx.Rollback() })
 	require.ErrorIs(t, err, sql.ErrTxDone)
 	require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	require.NotErrorIs(t, err, ErrTxDone)
@@ -175,7 +174,7 @@ func TestCommit_RacingCancelIsDefinite(t *testing.T) {
 // statement.
 func TestCommit_ByLeakedGoroutineIsUnknown(t *testing.T) {
 	_, g := fakeGuard(t, Config{})
-	err := g.transaction(context.Background(), func(tx *sql.Tx) (bool, error) { return true, tx.Commit() })
+	err := g.transaction(context.Background(), sql.LevelDefault, func(tx *sql.Tx, _ Conn) error { return tx.Commit() })
 	require.ErrorIs(t, err, token.ErrUnknownOutcome)
 	require.ErrorIs(t, err, ErrTxDone)
 }
@@ -229,7 +228,7 @@ func TestDialect_NotCommitted(t *testing.T) {
 
 func TestRetry(t *testing.T) {
 	t.Run("conflict at any statement", func(t *testing.T) {
-		for _, statement := range []string{begin, guard.PostgresLock, postgresQueries.loadReceipt, userWrites, guard.PostgresRaise, commit} {
+		for _, statement := range []string{begin, postgresRaise, postgresQueries.lockReceipt, userWrites, postgresCheckMark, commit} {
 			f, g := fakeGuard(t, Config{})
 			conflicts, pauses := 0, []int(nil)
 			f.before = func(s string) error {
@@ -282,7 +281,7 @@ func TestRetry(t *testing.T) {
 		require.NoError(t, g.Accept(context.Background(), write(5, "")))
 		locks := 0
 		f.before = func(s string) error {
-			if s == guard.PostgresLock {
+			if s == postgresRaise {
 				locks++
 			}
 			return nil

@@ -53,7 +53,7 @@ func Example_fence() {
 			return err
 		}
 		defer tx.Rollback()
-		if err := sqlfence.FenceToken(ctx, tx, sqlfence.SQLite, "account/ada", fence); err != nil {
+		if err := sqlfence.Fence(ctx, tx, sqlfence.SQLite, token.Write{Resource: "account/ada", Token: fence}); err != nil {
 			return err
 		}
 		if _, err := tx.ExecContext(ctx, `UPDATE account SET cents = cents - 100 WHERE id = 'ada'`); err != nil {
@@ -93,7 +93,7 @@ func Example_gorm() {
 
 	set := func(cents int, fence token.Token) error {
 		return db.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
-			if err := sqlfence.FenceToken(ctx, sqlTx(tx), sqlfence.SQLite, "account/ada", fence); err != nil {
+			if err := sqlfence.Fence(ctx, sqlTx(tx), sqlfence.SQLite, token.Write{Resource: "account/ada", Token: fence}); err != nil {
 				return err
 			}
 			return tx.Table("account").Where("id = ?", "ada").Update("cents", cents).Error
@@ -140,7 +140,7 @@ func Example_guard() {
 	// token 33, fee for July: balance , replayed false, stale true
 }
 
-func openGuard(ctx context.Context) (guard *sqlfence.Guard, closeAll func()) {
+func openGuard(ctx context.Context) (guard *sqlfence.Guard[*sql.Tx], closeAll func()) {
 	db, closeAll := openExample(ctx)
 	err := sqlfence.Migrate(ctx, db, sqlfence.SQLite)
 	if err == nil {

@@ -41,11 +41,11 @@ func openFaulty(t *testing.T, tgt target) (fixture, *faultyConnector) {
 	return newFixture(t, tgt, sqlfence.Config{}), &faultyConnector{Connector: base}
 }
 
-var writeMethods = map[string]func(f fixture, g *sqlfence.Guard, w token.Write) (token.Receipt, error){
-	"Do": func(f fixture, g *sqlfence.Guard, w token.Write) (token.Receipt, error) {
+var writeMethods = map[string]func(f fixture, g *sqlfence.Guard[*sql.Tx], w token.Write) (token.Receipt, error){
+	"Do": func(f fixture, g *sqlfence.Guard[*sql.Tx], w token.Write) (token.Receipt, error) {
 		return g.Do(context.Background(), w, f.increment(int64(w.Token)))
 	},
-	"DoStrict": func(f fixture, g *sqlfence.Guard, w token.Write) (token.Receipt, error) {
+	"DoStrict": func(f fixture, g *sqlfence.Guard[*sql.Tx], w token.Write) (token.Receipt, error) {
 		return g.DoStrict(context.Background(), w, f.increment(int64(w.Token)))
 	},
 }

@@ -48,7 +48,7 @@ func beginSQL(t *testing.T, f fixture) callerTx {
 	t.Cleanup(func() { _ = tx.Rollback() })
 	c := callerTx{
 		fence: func(ctx context.Context, resource string, n token.Token) error {
-			return sqlfence.FenceToken(ctx, tx, f.dialect, resource, n)
+			return sqlfence.Fence(ctx, tx, f.dialect, token.Write{Resource: resource, Token: n})
 		},
 		exec: func(text string) error { return statement(text)(ctx, tx) },
 		writes: func() (n int64, err error) {
@@ -89,7 +89,7 @@ func beginPgx(t *testing.T, f fixture) callerTx {
 		}
 		return callerTx{
 			fence: func(ctx context.Context, resource string, n token.Token) error {
-				return pgxfence.FenceToken(ctx, tx, resource, n)
+				return pgxfence.Fence(ctx, tx, token.Write{Resource: resource, Token: n})
 			},
 			exec: func(text string) error {
 				_, err := tx.Exec(ctx, text)
@@ -230,7 +230,7 @@ func TestFence_SharesFencesWithGuard(t *testing.T) {
 		require.ErrorIs(t, f.guard.Accept(t.Context(), token.Write{Resource: "another", Token: 2}), token.ErrStale)
 
 		got := <-f.goDo(t.Context(), 6, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
-			return nil, sqlfence.FenceToken(ctx, tx, f.dialect, "document", 7)
+			return nil, sqlfence.Fence(ctx, tx, f.dialect, token.Write{Resource: "document", Token: 7})
 		})
 		require.NoError(t, got.err)
 		require.Equal(t, dbState{fence: 7, writes: 1}, f.dbState(t), "Do must not lower the fence")
@@ -315,7 +315,11 @@ func TestFence_DeadlockIsRetryable(t *testing.T) {
 func TestFence_DetectsEndedTransaction(t *testing.T) {
 	onEachTx(t, func(t *testing.T, f fixture, begin beginFunc) {
 		tx := begin(t, f)
-		require.NoError(t, tx.exec(`ROLLBACK`))
+		if f.dialect == sqlfence.PostgreSQL { // which never ends a transaction by itself
+			require.NoError(t, tx.rollback())
+		} else {
+			require.NoError(t, tx.exec(`ROLLBACK`))
+		}
 		require.ErrorIs(t, tx.fence(t.Context(), "document", 5), sqlfence.ErrTxDone)
 		require.Error(t, tx.exec(incrementWrites))
 		require.ErrorIs(t, tx.fence(t.Context(), "document", 5), sqlfence.ErrTxDone)
@@ -331,7 +335,7 @@ func TestFence_WrongDialectCommitsNothing(t *testing.T) {
 			}
 			err := f.inTransaction(t.Context(), func(tx *sql.Tx) error {
 				require.NoError(t, statement(incrementWrites)(t.Context(), tx))
-				return sqlfence.FenceToken(t.Context(), tx, d, "document", 5)
+				return sqlfence.Fence(t.Context(), tx, d, token.Write{Resource: "document", Token: 5})
 			})
 			require.Error(t, err, d)
 			require.Equal(t, dbState{}, f.dbState(t), d)
@@ -355,7 +359,9 @@ func TestFence_GORMNestedTransaction(t *testing.T) {
 	for _, prepare := range []bool{false, true} {
 		db, err := gorm.Open(sqlite.New(sqlite.Config{Conn: f.db}), &gorm.Config{PrepareStmt: prepare, Logger: logger.Discard})
 		require.NoError(t, err)
-		fence := func(tx *gorm.DB) error { return sqlfence.FenceToken(t.Context(), sqlTx(tx), f.dialect, "document", 4) }
+		fence := func(tx *gorm.DB) error {
+			return sqlfence.Fence(t.Context(), sqlTx(tx), f.dialect, token.Write{Resource: "document", Token: 4})
+		}
 		require.ErrorIs(t, fence(db), token.ErrInvalid, "not a transaction")
 		require.Error(t, db.Transaction(func(tx *gorm.DB) error {
 			require.NoError(t, tx.Exec(incrementWrites).Error)
@@ -378,7 +384,7 @@ func TestFence_PgxBusyConnection(t *testing.T) {
 	require.NoError(t, err)
 	rows, err := inner.Query(ctx, `SELECT 1`)
 	require.NoError(t, err)
-	require.Error(t, pgxfence.FenceToken(ctx, inner, "document", 5))
+	require.Error(t, pgxfence.Fence(ctx, inner, token.Write{Resource: "document", Token: 5}))
 	rows.Close()
 	require.Error(t, outer.Commit(ctx))
 }
@@ -387,6 +393,7 @@ func TestFence_PgxBusyConnection(t *testing.T) {
 type fakeLease []token.Write
 
 func (l fakeLease) Writes() ([]token.Write, error) { return l, nil }
+func (l fakeLease) Reads() ([]token.Write, error)  { return l, nil }
 
 func TestFence_UsesEachKeyOfLease(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {

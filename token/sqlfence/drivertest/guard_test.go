@@ -61,7 +61,7 @@ func (l lists) Entries(ctx context.Context, list string) ([]string, error) {
 }
 
 func (l lists) ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) (list []string, err error) {
-	err = l.guard.Read(ctx, resource, t, func(ctx context.Context, tx *sql.Tx) error {
+	err = l.guard.Read(ctx, token.Write{Resource: resource, Token: t}, func(ctx context.Context, tx *sql.Tx) error {
 		checked()
 		list, err = l.entries(ctx, tx.QueryContext, resource)
 		return err
@@ -184,7 +184,7 @@ func TestDo_DetectsEndedTransaction(t *testing.T) {
 				}
 				want := dbState{fence: 4}
 				if tc.commits {
-					want.writes = 1
+					want = dbState{fence: 5, writes: 1}
 				}
 				require.Equal(t, want, f.dbState(t))
 
@@ -256,8 +256,9 @@ func TestGuard_CorruptFence(t *testing.T) {
 				column = "TEXT" // NUMERIC would round
 			}
 			f.exec(t, `DROP TABLE palisade_fence`)
-			f.exec(t, `CREATE TABLE palisade_fence (resource VARCHAR(64) PRIMARY KEY, token `+column+`, revision BIGINT)`)
-			f.exec(t, `INSERT INTO palisade_fence VALUES ('document', `+value+`, 1)`)
+			f.exec(t, `CREATE TABLE palisade_fence (resource VARCHAR(64) PRIMARY KEY, token `+column+`, previous `+column+`,
+				revision BIGINT DEFAULT 1, registered BIGINT DEFAULT 0, at TIMESTAMP NULL)`)
+			f.exec(t, `INSERT INTO palisade_fence (resource, token) VALUES ('document', `+value+`)`)
 			ctx := context.Background()
 			_, err := f.guard.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}, f.increment(5))
 			require.ErrorIs(t, err, sqlfence.ErrCorrupt, name)
@@ -300,7 +301,7 @@ func (f fixture) backdate(t *testing.T, key string, by time.Duration) {
 		by.Milliseconds(), key)
 }
 
-func TestPrune_DeletesOnlyOldReceipts(t *testing.T) {
+func TestPruneReceipts_DeletesOnlyOldReceipts(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
 		f := newFixture(t, tgt, sqlfence.Config{})
 		ctx := context.Background()
@@ -314,7 +315,7 @@ func TestPrune_DeletesOnlyOldReceipts(t *testing.T) {
 		const margin = time.Minute // longer than the test
 		f.backdate(t, "old", pruneAge+margin)
 		f.backdate(t, "recent", pruneAge-margin)
-		count, err := f.guard.Prune(ctx, pruneAge)
+		count, err := f.guard.PruneReceipts(ctx, pruneAge)
 		require.NoError(t, err)
 		require.EqualValues(t, 1, count)
 
@@ -329,7 +330,7 @@ func TestPrune_DeletesOnlyOldReceipts(t *testing.T) {
 	})
 }
 
-func TestPrune_MultipleBatches(t *testing.T) {
+func TestPruneReceipts_MultipleBatches(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
 		f := newFixture(t, tgt, sqlfence.Config{})
 		const many = 2*sqlfence.MaxPruneRows + 1
@@ -346,14 +347,14 @@ func TestPrune_MultipleBatches(t *testing.T) {
 		ctx := context.Background()
 		_, err := f.guard.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "recent"}, f.increment(5))
 		require.NoError(t, err)
-		count, err := f.guard.Prune(ctx, pruneAge)
+		count, err := f.guard.PruneReceipts(ctx, pruneAge)
 		require.NoError(t, err)
 		require.EqualValues(t, many, count)
 		require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.dbState(t))
 
 		ended, cancel := context.WithCancel(ctx)
 		cancel()
-		_, err = f.guard.Prune(ended, pruneAge)
+		_, err = f.guard.PruneReceipts(ended, pruneAge)
 		require.ErrorIs(t, err, context.Canceled)
 	})
 }

@@ -146,7 +146,7 @@ func (tgt target) sql(statement string) string {
 type fixture struct {
 	target
 	db      *sql.DB
-	guard   *sqlfence.Guard
+	guard   *sqlfence.Guard[*sql.Tx]
 	connect func(*testing.T) *sql.DB
 }
 
@@ -174,7 +174,7 @@ func newFixture(t *testing.T, tgt target, c sqlfence.Config) fixture {
 	return f
 }
 
-func newGuard(t *testing.T, tgt target, db *sql.DB, c sqlfence.Config) *sqlfence.Guard {
+func newGuard(t *testing.T, tgt target, db *sql.DB, c sqlfence.Config) *sqlfence.Guard[*sql.Tx] {
 	t.Helper()
 	c.Isolation = tgt.level
 	if c.MaxAttempts == 0 {
@@ -213,7 +213,7 @@ func (f fixture) dbState(t *testing.T) dbState {
 	t.Helper()
 	return dbState{
 		fence:    f.queryInt(t, `SELECT coalesce(max(token), 0) FROM palisade_fence`),
-		receipts: f.queryInt(t, `SELECT count(*) FROM palisade_operation`),
+		receipts: f.queryInt(t, `SELECT count(*) FROM palisade_operation WHERE value IS NOT NULL`),
 		writes:   f.queryInt(t, `SELECT writes FROM document`),
 	}
 }

@@ -108,7 +108,7 @@ func TestGuard_MinimalPrivileges(t *testing.T) {
 		func(context.Context, *sql.Tx) ([]byte, error) { return nil, nil })
 	require.NoError(t, err)
 	require.NoError(t, g.Accept(ctx, token.Write{Resource: "document", Token: 6}))
-	_, err = g.Prune(ctx, pruneAge)
+	_, err = g.PruneReceipts(ctx, pruneAge)
 	require.NoError(t, err)
 	_, err = db.ExecContext(ctx, `CREATE TABLE other (id bigint)`)
 	require.ErrorContains(t, err, "42501", "the role is limited")

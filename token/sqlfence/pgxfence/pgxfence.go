@@ -4,22 +4,23 @@ package pgxfence
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
 // Fence checks the token of lease against the fence of its key, and raises that fence inside tx. It
-// blocks and fails like [sqlfence.Fence]; use sqlfence.PostgreSQL.Retryable to
-// recognize conflicts. Create the tables with [sqlfence.Migrate] or
-// [sqlfence.Schema].
+// blocks and fails like [sqlfence.Fence]: the transactions of one key take turns, even under the
+// same lease, and one that is idle for 30 seconds is ended. Use sqlfence.PostgreSQL.Retryable to
+// recognize conflicts. Create the tables with [sqlfence.Migrate] or [sqlfence.Schema].
 //
 // On any error, Fence rolls back tx. Unless tx had already ended, it also aborts
 // every enclosing transaction, so none of them can commit. The caller must still end
@@ -32,41 +33,92 @@ func Fence(ctx context.Context, tx pgx.Tx, lease token.Lease) error {
 	if tx == nil {
 		return fmt.Errorf("%w: tx is nil", token.ErrInvalid)
 	}
-	err := guard.EachWrite(lease, func(w token.Write) error { return checkAndRaise(ctx, tx, w) })
-	if err != nil {
-		abort(ctx, tx)
+	return sqlfence.FenceWithDriver(ctx, callerTransaction{adapt(tx)}, sqlfence.PostgreSQL, lease)
+}
+
+// New returns a guard whose write functions get a pgx.Tx from pool. It is otherwise like
+// [sqlfence.New]. Use it for [sqlfence.Guard.DoConcurrent], idempotency keys and pruning.
+func New(pool *pgxpool.Pool, c sqlfence.Config) (*sqlfence.Guard[pgx.Tx], error) {
+	if pool == nil {
+		return nil, fmt.Errorf("%w: pool is nil", token.ErrInvalid)
 	}
+	return sqlfence.NewWithDriver(driver{conn{pool}, pool}, sqlfence.PostgreSQL, c)
+}
+
+// driver implements sqlfence.Driver.
+type driver struct {
+	conn
+	pool *pgxpool.Pool
+}
+
+var levels = map[sql.IsolationLevel]pgx.TxIsoLevel{
+	sql.LevelReadCommitted:  pgx.ReadCommitted,
+	sql.LevelRepeatableRead: pgx.RepeatableRead,
+	sql.LevelSerializable:   pgx.Serializable,
+}
+
+func (d driver) Begin(ctx context.Context, options sql.TxOptions) (pgx.Tx, error) {
+	native := pgx.TxOptions{IsoLevel: levels[options.Isolation]}
+	if options.ReadOnly {
+		native.AccessMode = pgx.ReadOnly
+	}
+	return d.pool.BeginTx(ctx, native)
+}
+
+func (driver) Adapt(tx pgx.Tx) sqlfence.Transaction { return adapt(tx) }
+
+// conn implements sqlfence.Conn for a pool or a transaction.
+type conn struct {
+	native interface {
+		Exec(ctx context.Context, statement string, args ...any) (pgconn.CommandTag, error)
+		Query(ctx context.Context, query string, args ...any) (pgx.Rows, error)
+	}
+}
+
+func (c conn) Exec(ctx context.Context, statement string, args ...any) (int64, error) {
+	tag, err := c.native.Exec(ctx, statement, args...)
+	return tag.RowsAffected(), wrapTxClosed(err)
+}
+
+func (c conn) Query(ctx context.Context, query string, args, dest []any, row func()) error {
+	rows, err := c.native.Query(ctx, query, args...)
+	if err != nil {
+		return wrapTxClosed(err)
+	}
+	_, err = pgx.ForEachRow(rows, dest, func() error {
+		row()
+		return nil
+	})
+	return err
+}
+
+func wrapTxClosed(err error) error {
 	if errors.Is(err, pgx.ErrTxClosed) {
-		err = fmt.Errorf("%w: %w", sqlfence.ErrTxDone, err)
+		return fmt.Errorf("%w: %w", sql.ErrTxDone, err)
 	}
-	return guard.WithContextError(ctx, guard.WithMigrateHint(err))
+	return err
 }
 
-// FenceToken is like [Fence] for a caller that has only a token; see [sqlfence.FenceToken].
-func FenceToken(ctx context.Context, tx pgx.Tx, key string, t token.Token) error {
-	return Fence(ctx, tx, token.Write{Resource: key, Token: t})
+// transaction implements sqlfence.Transaction.
+type transaction struct {
+	conn
+	tx pgx.Tx
 }
 
-func checkAndRaise(ctx context.Context, tx pgx.Tx, w token.Write) error {
-	if err := w.Validate(); err != nil {
-		return err
-	}
-	highest, transaction, err := guard.LockPostgres(ctx, tx.QueryRow, w, sqlfence.DefaultIdleTimeout)
-	if err != nil {
-		return err
-	}
-	if err := w.CheckFence(highest); err != nil {
-		return err
-	}
-	tag, err := tx.Exec(ctx, guard.PostgresRaise, w.Resource, int64(w.Token), transaction)
-	if err != nil {
-		return fmt.Errorf("sqlfence: raise fence: %w", err)
-	}
-	if tag.RowsAffected() != 1 {
-		return fmt.Errorf("%w: fence row not updated", sqlfence.ErrTxDone)
-	}
-	return nil
+func adapt(tx pgx.Tx) transaction { return transaction{conn{tx}, tx} }
+
+func (t transaction) Commit(ctx context.Context) error { return wrapTxClosed(t.tx.Commit(ctx)) }
+
+func (t transaction) Rollback(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
+	defer cancel()
+	_ = t.tx.Rollback(ctx) // if it fails, pgx closes the connection
 }
+
+// callerTransaction is a transaction that was passed to Fence. It may be nested.
+type callerTransaction struct{ transaction }
+
+func (t callerTransaction) Rollback(ctx context.Context) { abort(ctx, t.tx) }
 
 const (
 	abortTimeout = 5 * time.Second

@@ -1,0 +1,159 @@
+package sqlfence
+
+import (
+	"context"
+	"database/sql"
+	_ "embed" // the schema
+	"errors"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/palisade-go/palisade/token"
+)
+
+type postgres struct {
+	idleTimeout time.Duration
+}
+
+//go:embed schema/postgresql.sql
+var postgresSchema string
+
+var postgresQueries = func() *queries {
+	// The advisory lock of the registration of resource $1; see rule 4 in concurrent.go. Advisory
+	// locks belong to the whole database, so the table's ID keeps those of two schemas apart.
+	const advisoryKey = `hashtextextended($1, 'palisade_registration'::regclass::oid::bigint)`
+	q := newQueries(syntax{
+		numbered:   true,
+		now:        `clock_timestamp()`,
+		ago:        `statement_timestamp() - ?::bigint * interval '1 millisecond'`,
+		skipLocked: ` FOR UPDATE SKIP LOCKED`,
+	})
+	q.schema = postgresSchema
+	q.exists = `SELECT to_regclass('palisade_schema') IS NOT NULL`
+	// The key is the ASCII string "palisade" read as an integer.
+	q.lockMigrations = `SELECT pg_advisory_xact_lock(8097872805151990885)`
+	q.lockRegistration = `SELECT 1 FROM palisade_registration
+WHERE resource = $1 AND token = $2 AND pg_try_advisory_xact_lock_shared(` + advisoryKey + `) FOR SHARE`
+	q.unregister = slices.Insert(q.unregister, 0, `SELECT pg_advisory_xact_lock(`+advisoryKey+`)`)
+	return q
+}()
+
+const (
+	// postgresMarkColumns returns the transaction ID, and sets a transaction-local idle timeout of $1
+	// milliseconds unless one is already set.
+	postgresMarkColumns = `txid_current()::text,
+CASE WHEN current_setting('idle_in_transaction_session_timeout') = '0'
+THEN set_config('idle_in_transaction_session_timeout', $1, true) END`
+	postgresCheckMark = `SELECT 1 WHERE txid_current_if_assigned()::text = $1`
+
+	// postgresRaise never returns an old fence. If it has to wait for a writer, it then updates the
+	// new row at read committed, and fails with SQLSTATE 40001 at higher isolation levels.
+	//
+	// It updates the row even if the token is unchanged. Suppose that two transactions with the same
+	// token run at repeatable read. The second takes its snapshot and waits for the first one's row
+	// lock. If the first only locked the row, the second would continue with a snapshot that lacks
+	// the first one's writes. Because the row was updated, the second fails, and is retried.
+	//
+	// It must not search palisade_fence with a SELECT or an UPDATE. At serializable, those take a
+	// predicate lock on a page of the index, which conflicts with inserts of neighboring keys.
+	postgresRaise = `INSERT INTO palisade_fence AS f (resource, token) VALUES ($2, $3)
+ON CONFLICT (resource) DO UPDATE
+SET previous = coalesce(f.token, 0), token = greatest(f.token, excluded.token), at = excluded.at
+RETURNING previous, registered,
+CASE WHEN previous IS NULL THEN (SELECT token FROM palisade_floor WHERE bucket = $4 FOR SHARE) END,
+` + postgresMarkColumns
+)
+
+func (postgres) queries() *queries { return postgresQueries }
+
+func (p postgres) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
+	var column any
+	var registered int64
+	var floor sql.Null[int64]
+	var mark string
+	args := []any{p.idleMilliseconds(), w.Resource, int64(w.Token), bucketOf(w.Resource)}
+	if _, err := queryRow(ctx, tx, postgresRaise, args, &column, &registered, &floor, &mark, new(any)); err != nil {
+		return fence{}, err
+	}
+	previous, err := readFence(w.Resource, column != nil, column, floor)
+	previous.registered = token.Token(registered)
+	previous.mark = mark
+	return previous, err
+}
+
+func (p postgres) idleMilliseconds() string {
+	return strconv.FormatInt(p.idleTimeout.Milliseconds(), 10)
+}
+
+func (p postgres) mark(ctx context.Context, tx Conn) (mark string, err error) {
+	_, err = queryRow(ctx, tx, `SELECT `+postgresMarkColumns, []any{p.idleMilliseconds()}, &mark, new(any))
+	return mark, err
+}
+
+func (postgres) checkMark(ctx context.Context, tx Conn, mark string) error {
+	same, err := queryRow(ctx, tx, postgresCheckMark, []any{mark}, new(int))
+	if err == nil && !same {
+		return ErrTxDone
+	}
+	return err
+}
+
+// checkActive needs no statement, because PostgreSQL never leaves a transaction by itself. After an
+// error, it rejects all statements until the client rolls back.
+func (postgres) checkActive(context.Context, Conn) error { return nil }
+
+func (postgres) readsLatest(ctx context.Context, tx Conn) (bool, error) {
+	const query = `SELECT 1 WHERE current_setting('transaction_isolation') = 'read committed'`
+	return queryRow(ctx, tx, query, nil, new(int))
+}
+
+// restart keeps the schema and the role, which the application may have chosen with SET LOCAL. If a
+// statement has failed, PostgreSQL has discarded those already, and the session's settings apply.
+func (postgres) restart(ctx context.Context, tx Conn) error {
+	var path, role string
+	const read = `SELECT current_setting('search_path'), current_setting('role')`
+	known, err := queryRow(ctx, tx, read, nil, &path, &role)
+	if err != nil && sqlState(err) != postgresInFailedTransaction {
+		return err
+	}
+	// AND CHAIN keeps the session behind a pooler, and never leaves it in autocommit mode.
+	err = execAll(ctx, tx, `ROLLBACK AND CHAIN`, `SET TRANSACTION ISOLATION LEVEL READ COMMITTED`)
+	if err != nil || !known {
+		return err
+	}
+	_, err = tx.Exec(ctx, `SELECT set_config('search_path', $1, true), set_config('role', $2, true)`, path, role)
+	return err
+}
+
+// SQLSTATE codes.
+const (
+	postgresInFailedTransaction  = "25P02"
+	postgresSerializationFailure = "40001"
+	postgresDeadlock             = "40P01"
+)
+
+// sqlStater is implemented by the errors of pgx and lib/pq.
+type sqlStater interface{ SQLState() string }
+
+func sqlState(err error) string {
+	var stater sqlStater
+	if errors.As(err, &stater) {
+		return stater.SQLState()
+	}
+	return ""
+}
+
+func (postgres) retryable(err error) bool {
+	return slices.Contains([]string{postgresSerializationFailure, postgresDeadlock}, sqlState(err))
+}
+
+// notCommitted matches the error classes raised by deferred constraints, triggers
+// and transaction conflicts. Other errors, such as a shutdown, can arrive after
+// the commit has succeeded.
+func (postgres) notCommitted(err error) bool {
+	const completionUnknown = "40003" // statement_completion_unknown
+	state := sqlState(err)
+	return len(state) == 5 && state != completionUnknown &&
+		slices.Contains([]string{"22", "23", "40", "44", "P0"}, state[:2])
+}

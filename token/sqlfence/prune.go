@@ -1,0 +1,227 @@
+package sqlfence
+
+import (
+	"context"
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/token"
+)
+
+// Resources are hashed into buckets. The floor of a bucket is the highest token that was pruned
+// from it, and counts as the fence of each of its resources that has no row. Pruning thus never
+// lowers a fence, whichever rows it chooses. Clocks affect only that choice.
+//
+// A transaction that creates a fence row must compare its token with the latest floor. Suppose that
+// holder 33 takes a snapshot, holder 34 writes, and the row is pruned. Holder 33 can now insert the
+// row, and its snapshot has the old floor. So after the insert, it reads the floor with a share
+// lock. If pruning has updated the floor's row since the snapshot, that is a conflict, even for
+// holder 35, whose snapshot would lack the write of 34.
+//
+// That lock is the reason for the buckets. A busy service would always hold a share lock on a
+// single floor. Pruning would either never get its turn, or make all new keys wait behind it.
+
+const (
+	// floorBuckets is the number of rows in palisade_floor. It is part of the schema, as is the hash.
+	floorBuckets = 256
+	// pruneBatchFences is the most fences that one transaction deletes.
+	pruneBatchFences = 100
+)
+
+// MaxPruneRows is the most rows that one statement of [Guard.PruneFences] or [Guard.PruneReceipts]
+// reads or deletes.
+const MaxPruneRows = 1000
+
+func bucketOf(resource string) int64 {
+	return int64(crc32.ChecksumIEEE([]byte(resource)) % floorBuckets)
+}
+
+// PruneFences deletes the fences that have not been used for age, and returns how many it deleted,
+// even on error. Call it periodically if you keep using new lock keys, such as one for each order.
+// It is safe beside running transactions and other calls of PruneFences.
+//
+// A stale holder is still rejected afterwards, whatever the clocks say, because a resource without
+// a fence rejects tokens below those that were pruned. That can also reject a lease that is still
+// held, if it has gone for age without a committed write or [Guard.Accept]. So choose an age well
+// above that time, such as a week. An age below one millisecond returns [token.ErrInvalid].
+//
+// A fence is kept if its token is above [token.At] for the time age ago, so that a token that was
+// never issued cannot block new keys. Fences that are locked are left for the next call, and so is
+// one in 256 for each running transaction that has created a fence.
+//
+// PruneFences reads the whole table in pages, and deletes up to 100 rows in each transaction. It
+// blocks until it is finished or ctx is done.
+func (g *Guard[Tx]) PruneFences(ctx context.Context, age time.Duration) (int64, error) {
+	milliseconds, err := pruneMilliseconds(age)
+	if err != nil {
+		return 0, err
+	}
+	p := pruner[Tx]{
+		Guard:    g,
+		prunable: []any{int64(token.At(time.Now().Add(-age))), milliseconds, milliseconds + refreshInterval.Milliseconds()},
+	}
+	if err := p.run(ctx); err != nil {
+		return p.deleted, fmt.Errorf("sqlfence: prune fences: %w", err)
+	}
+	return p.deleted, nil
+}
+
+// pruner is the state of one call of PruneFences.
+type pruner[Tx any] struct {
+	*Guard[Tx]
+	prunable []any                  // the arguments of the condition of that name in newQueries
+	batches  [floorBuckets][]string // the resources to delete
+	deleted  int64
+}
+
+func (p *pruner[Tx]) run(ctx context.Context) error {
+	for after := ""; ; {
+		candidates, last, err := p.readPage(ctx, after)
+		if err != nil {
+			return err
+		}
+		if last == "" {
+			break
+		}
+		after = last
+		for _, resource := range candidates {
+			bucket := bucketOf(resource)
+			p.batches[bucket] = append(p.batches[bucket], resource)
+			if len(p.batches[bucket]) < pruneBatchFences {
+				continue
+			}
+			if err := p.flush(ctx, bucket); err != nil {
+				return err
+			}
+		}
+	}
+	for bucket := range int64(floorBuckets) {
+		if err := p.flush(ctx, bucket); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readPage reads the fences that follow a resource. It returns those that can be pruned, and the
+// last one that it read, or "" at the end of the table.
+func (p *pruner[Tx]) readPage(ctx context.Context, after string) (candidates []string, last string, err error) {
+	err = p.retry(ctx, func() error {
+		candidates = nil
+		var prunable bool
+		args := slices.Concat(p.prunable, []any{after, MaxPruneRows})
+		return p.driver.Query(ctx, p.queries.listFences, args, []any{&last, &prunable}, func() {
+			if prunable {
+				candidates = append(candidates, last)
+			}
+		})
+	})
+	return candidates, last, err
+}
+
+// flush deletes the batch of a bucket in one transaction.
+func (p *pruner[Tx]) flush(ctx context.Context, bucket int64) error {
+	if len(p.batches[bucket]) == 0 {
+		return nil
+	}
+	var deleted int64
+	err := p.retryOwnTransaction(ctx, func(tx Conn) (err error) {
+		deleted, err = p.deleteBatch(ctx, tx, bucket)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	p.deleted += deleted
+	p.batches[bucket] = nil
+	return nil
+}
+
+// deleteBatch skips locked rows. If it waited for a long transaction, others would wait for the
+// rows that it has locked already.
+func (p *pruner[Tx]) deleteBatch(ctx context.Context, tx Conn, bucket int64) (int64, error) {
+	if _, err := p.database.mark(ctx, tx); err != nil { // for the idle timeout
+		return 0, err
+	}
+	var floor int64
+	locked, err := queryRow(ctx, tx, p.queries.tryLockFloor, []any{bucket}, &floor)
+	if err != nil || !locked {
+		return 0, err
+	}
+
+	// Check the condition again, because a fence may have been used since readPage.
+	var resources, registered []string
+	var resource string
+	var highest, registeredToken int64
+	args := slices.Concat(p.prunable, batchArgs(p.batches[bucket]))
+	err = tx.Query(ctx, p.queries.tryLockPrunable, args, []any{&resource, &highest, &registeredToken}, func() {
+		resources = append(resources, resource)
+		floor = max(floor, highest)
+		if registeredToken != 0 {
+			registered = append(registered, resource)
+		}
+	})
+	if err != nil || len(resources) == 0 {
+		return 0, err
+	}
+
+	for _, resource := range registered {
+		if err := unregister(ctx, p.database, tx, resource); err != nil {
+			return 0, err
+		}
+	}
+	if _, err := tx.Exec(ctx, p.queries.setFloor, floor, bucket); err != nil {
+		return 0, err
+	}
+	return tx.Exec(ctx, p.queries.deleteFences, batchArgs(resources)...)
+}
+
+// batchArgs repeats resources to fill a batch, so that all batches use one prepared statement.
+func batchArgs(resources []string) []any {
+	args := make([]any, pruneBatchFences)
+	for i := range args {
+		args[i] = resources[i%len(resources)]
+	}
+	return args
+}
+
+// PruneReceipts deletes receipts older than age, measured by the database's clock, and returns how
+// many it deleted, even on error. Receipts accumulate until they are pruned.
+//
+// A retry of a pruned operation is applied again unless its token is stale, so
+// age must exceed the longest retry period plus any forward clock jump. An age
+// below one millisecond returns [token.ErrInvalid].
+//
+// PruneReceipts deletes the oldest receipts first, in separate transactions of up to
+// [MaxPruneRows] rows, until it is finished or ctx is done.
+func (g *Guard[Tx]) PruneReceipts(ctx context.Context, age time.Duration) (int64, error) {
+	milliseconds, err := pruneMilliseconds(age)
+	if err != nil {
+		return 0, err
+	}
+	var deleted int64
+	for {
+		var rows int64
+		err := g.retry(ctx, func() (err error) {
+			rows, err = g.driver.Exec(ctx, g.queries.pruneReceipts, milliseconds, MaxPruneRows)
+			return err
+		})
+		if err != nil {
+			return deleted, fmt.Errorf("sqlfence: prune receipts: %w", err)
+		}
+		deleted += rows
+		if rows < MaxPruneRows {
+			return deleted, nil
+		}
+	}
+}
+
+// pruneMilliseconds rounds age up, so that nothing is pruned early.
+func pruneMilliseconds(age time.Duration) (int64, error) {
+	if age < time.Millisecond {
+		return 0, fmt.Errorf("%w: age %v is less than a millisecond", token.ErrInvalid, age)
+	}
+	return (age - 1).Milliseconds() + 1, nil
+}

@@ -1,0 +1,106 @@
+package sqlfence
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+// queries holds the statements that differ only in syntax between dialects.
+type queries struct {
+	schema         string
+	exists         string // checks for the palisade_schema table
+	lockMigrations string // optional
+
+	loadFence  string
+	resetFence string
+
+	loadReceipt   string
+	createReceipt string // precedes lockReceipt, unless it is empty
+	lockReceipt   string
+	saveReceipt   string
+	pruneReceipts string
+
+	findRegistered     string
+	insertRegistration string
+	setRegistered      string
+	lockRegistration   string
+	unregister         []string
+	tryLockFence       string
+	refreshFence       string
+
+	listFences      string
+	tryLockFloor    string
+	tryLockPrunable string
+	setFloor        string
+	deleteFences    string
+}
+
+// syntax holds the parts in which the statements of newQueries differ.
+type syntax struct {
+	numbered   bool   // whether the placeholders are $1, $2 and so on, instead of ?
+	now        string // the present time
+	ago        string // the time ? milliseconds ago
+	skipLocked string // locks the selected rows, and omits those that are locked
+	byKey      string // keeps the database from scanning, and so locking, other rows
+}
+
+var placeholder = regexp.MustCompile(`\?`)
+
+// bind converts the placeholders of a statement.
+func (s syntax) bind(statement string) string {
+	if !s.numbered {
+		return statement
+	}
+	n := 0
+	return placeholder.ReplaceAllStringFunc(statement, func(string) string {
+		n++
+		return fmt.Sprintf("$%d", n)
+	})
+}
+
+var inBatch = `resource IN (?` + strings.Repeat(`, ?`, pruneBatchFences-1) + `)`
+
+// newQueries returns the statements that most dialects share. Each dialect sets the others.
+func newQueries(s syntax) *queries {
+	// The time of a registered fence can be refreshInterval behind its last use, so it has an age of
+	// its own.
+	prunable := `token <= ? AND at < CASE WHEN registered = 0 THEN ` + s.ago + ` ELSE ` + s.ago + ` END`
+	return &queries{
+		// One statement, so that a prune cannot come between the fence and the floor. With max, it
+		// returns a row even if there is no fence.
+		loadFence: s.bind(`SELECT max(token), max(registered), (SELECT token FROM palisade_floor WHERE bucket = ?)
+FROM palisade_fence WHERE resource = ?`),
+		resetFence: s.bind(`UPDATE palisade_fence SET token = ? WHERE resource = ?`),
+
+		loadReceipt: s.bind(`SELECT value IS NOT NULL, token, value FROM palisade_operation
+WHERE resource = ? AND operation = ?`),
+		lockReceipt: s.bind(`INSERT INTO palisade_operation (resource, operation, at) VALUES (?, ?, ` + s.now + `)
+ON CONFLICT (resource, operation) DO UPDATE SET token = palisade_operation.token
+RETURNING value IS NOT NULL, token, value`),
+		// The row exists, but an UPDATE would take a predicate lock; see postgresRaise.
+		saveReceipt: s.bind(`INSERT INTO palisade_operation (token, value, resource, operation, at)
+VALUES (?, ?, ?, ?, ` + s.now + `)
+ON CONFLICT (resource, operation) DO UPDATE SET token = excluded.token, value = excluded.value, at = excluded.at`),
+		pruneReceipts: s.bind(`DELETE FROM palisade_operation WHERE (resource, operation) IN (
+SELECT resource, operation FROM palisade_operation WHERE at < ` + s.ago + ` ORDER BY at LIMIT ?` + s.skipLocked + `)`),
+
+		findRegistered: s.bind(`SELECT at < ` + s.ago + ` FROM palisade_fence
+WHERE resource = ? AND token = ? AND registered = token`),
+		insertRegistration: s.bind(`INSERT INTO palisade_registration (token, resource) VALUES (?, ?)`),
+		setRegistered:      s.bind(`UPDATE palisade_fence SET registered = ? WHERE resource = ?`),
+		unregister: []string{
+			s.bind(`DELETE FROM palisade_registration WHERE resource = ?`),
+			s.bind(`UPDATE palisade_fence SET registered = 0 WHERE resource = ?`),
+		},
+		tryLockFence: s.bind(`SELECT 1 FROM palisade_fence WHERE resource = ?` + s.skipLocked),
+		refreshFence: s.bind(`UPDATE palisade_fence SET at = ` + s.now + ` WHERE resource = ?`),
+
+		listFences:   s.bind(`SELECT resource, ` + prunable + ` FROM palisade_fence WHERE resource > ? ORDER BY resource LIMIT ?`),
+		tryLockFloor: s.bind(`SELECT token FROM palisade_floor WHERE bucket = ?` + s.skipLocked),
+		tryLockPrunable: s.bind(`SELECT resource, token, registered FROM palisade_fence` + s.byKey + `
+WHERE ` + prunable + ` AND ` + inBatch + s.skipLocked),
+		setFloor:     s.bind(`UPDATE palisade_floor SET token = ?, revision = revision + 1 WHERE bucket = ?`),
+		deleteFences: s.bind(`DELETE FROM palisade_fence WHERE ` + inBatch),
+	}
+}
