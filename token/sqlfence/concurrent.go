@@ -20,8 +20,8 @@ import (
 // 2. The last statement of a concurrent transaction takes a share lock on the registration, and the
 // transaction rolls back if that is gone. Whoever raises, resets or prunes the fence deletes the
 // registration in the same transaction, which waits for those locks. So a concurrent transaction
-// commits before the fence changes, or not at all. The lock comes last so that a successor waits
-// only for commits, and not for a transaction that is long or paused.
+// commits before the fence changes, or not at all. The lock comes last so that a successor's
+// raise waits only for commits, and not for a transaction that is long or paused.
 //
 // 3. A transaction that deletes a registration must not read from an earlier snapshot. Suppose that
 // B calls Fence at repeatable read, and thereby takes its snapshot. A transaction of the old holder
@@ -157,6 +157,9 @@ func (g *Guard[Tx]) refresh(ctx context.Context, tx Conn, resource string) error
 func (g *Guard[Tx]) lockRegistrations(ctx context.Context, tx Conn, writes []token.Write) error {
 	for _, w := range writes {
 		locked, err := queryRow(ctx, tx, g.queries.lockRegistration, []any{w.Resource, int64(w.Token)}, new(int))
+		if g.database.retryable(err) { // as for a row that was deleted after the snapshot
+			return fmt.Errorf("%w: %w", errUnregistered, err)
+		}
 		if err != nil {
 			return fmt.Errorf("sqlfence: lock registration: %w", err)
 		}

@@ -7,8 +7,8 @@
 //		return err // tx has been rolled back
 //	}
 //
-// Each lock key has its own fence, so write a row only under
-// one key. For a native pgx transaction, use the nested module pgxfence. To
+// Each lock key has its own fence, so write a row only under one key. Transactions that call Fence
+// for one key take turns. For a native pgx transaction, use the nested module pgxfence. To
 // protect a single row without extra tables, see [RequireRowsAffected] and
 // [UpdateMySQL].
 //
@@ -19,14 +19,17 @@
 //
 // [Guard.Do] runs these steps in one transaction:
 //
-//  1. Lock the resource's fence row.
-//  2. If the idempotency key is recorded, raise the fence and return its receipt.
+//  1. Lock and raise the resource's fence.
+//  2. If the idempotency key is recorded, return its receipt.
 //  3. Reject a token that is below the fence.
 //  4. Call the write function.
-//  5. Raise the fence, record the receipt and commit.
+//  5. Record the receipt and commit.
 //
 // Guarded writes to a resource are therefore serialized, and each sees the
 // results of all earlier ones, at every supported isolation level.
+//
+// [Guard.DoConcurrent] lets the transactions of one lease overlap, as a leader with workers needs.
+// [Guard.PruneFences] deletes the fences of keys that are no longer used.
 //
 // # Limitations
 //
@@ -40,6 +43,9 @@
 //
 // On MySQL, a deadlock or DDL ends the transaction, and later statements commit
 // one by one without a fence. Stop at the first error, and do not run DDL.
+//
+// End a transaction through its driver. On PostgreSQL, Fence cannot tell that the application has
+// sent COMMIT or ROLLBACK as a statement, and then protects nothing.
 //
 // Reads from a replica may be older than the fence. Restoring a backup also
 // restores old fences and loses recent receipts. Stop all writers during a

@@ -286,7 +286,7 @@ func (g *Guard[Tx]) do(
 			mark, err := raiseBeforeReads(ctx, g.database, tx, writes, r)
 			if errors.Is(err, errOldSnapshot) {
 				conflicts++
-				starved := conflicts == min(starvedAttempts, g.maxAttempts)
+				starved := conflicts >= min(starvedAttempts, g.maxAttempts)
 				mustRaiseAlone = starved || errors.Is(err, errPredecessorRegistered)
 			}
 			if err != nil {
@@ -303,6 +303,7 @@ func (g *Guard[Tx]) do(
 		if err != nil {
 			return token.Receipt{}, err
 		}
+		conflicts = 0
 		r = token.Write.CheckFence // the strict rule has passed, and would now reject our own raise
 		err = g.transaction(ctx, g.isolation, work)
 		return receipt, err

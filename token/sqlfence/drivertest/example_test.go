@@ -8,6 +8,8 @@ import (
 	"log"
 	"os"
 	"path/filepath"
+	"sync"
+	"time"
 
 	"gorm.io/driver/sqlite"
 	"gorm.io/gorm"
@@ -38,7 +40,10 @@ func openExample(ctx context.Context) (db *sql.DB, closeAll func()) {
 	}
 }
 
-// FenceToken protects a transaction that the application manages. The holder of the lease itself calls Fence.
+// leaseWith stands for a lease on the key account/ada, which Coordinator.Acquire would return.
+func leaseWith(t token.Token) token.Lease { return token.Write{Resource: "account/ada", Token: t} }
+
+// Fence protects a transaction that the application manages.
 func Example_fence() {
 	ctx := context.Background() // use lease.Context() in a real program
 	db, closeAll := openExample(ctx)
@@ -47,13 +52,13 @@ func Example_fence() {
 		log.Fatal(err)
 	}
 
-	withdraw := func(fence token.Token) error {
+	withdraw := func(lease token.Lease) error {
 		tx, err := db.BeginTx(ctx, nil)
 		if err != nil {
 			return err
 		}
 		defer tx.Rollback()
-		if err := sqlfence.Fence(ctx, tx, sqlfence.SQLite, token.Write{Resource: "account/ada", Token: fence}); err != nil {
+		if err := sqlfence.Fence(ctx, tx, sqlfence.SQLite, lease); err != nil {
 			return err
 		}
 		if _, err := tx.ExecContext(ctx, `UPDATE account SET cents = cents - 100 WHERE id = 'ada'`); err != nil {
@@ -61,8 +66,8 @@ func Example_fence() {
 		}
 		return tx.Commit()
 	}
-	fmt.Println(withdraw(34))
-	fmt.Println(errors.Is(withdraw(33), token.ErrStale))
+	fmt.Println(withdraw(leaseWith(34)))
+	fmt.Println(errors.Is(withdraw(leaseWith(33)), token.ErrStale))
 	// Output:
 	// <nil>
 	// true
@@ -79,6 +84,13 @@ func sqlTx(db *gorm.DB) *sql.Tx {
 	return tx
 }
 
+// gormTx returns a GORM handle that runs its statements in the transaction of a guard.
+func gormTx(ctx context.Context, db *gorm.DB, tx *sql.Tx) *gorm.DB {
+	session := db.Session(&gorm.Session{Context: ctx, NewDB: true})
+	session.Statement.ConnPool = tx
+	return session
+}
+
 func Example_gorm() {
 	ctx := context.Background() // use lease.Context() in a real program
 	conn, closeAll := openExample(ctx)
@@ -91,16 +103,16 @@ func Example_gorm() {
 		log.Fatal(err)
 	}
 
-	set := func(cents int, fence token.Token) error {
+	set := func(cents int, lease token.Lease) error {
 		return db.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
-			if err := sqlfence.Fence(ctx, sqlTx(tx), sqlfence.SQLite, token.Write{Resource: "account/ada", Token: fence}); err != nil {
+			if err := sqlfence.Fence(ctx, sqlTx(tx), sqlfence.SQLite, lease); err != nil {
 				return err
 			}
 			return tx.Table("account").Where("id = ?", "ada").Update("cents", cents).Error
 		})
 	}
-	fmt.Println(set(900, 34))
-	fmt.Println(errors.Is(set(950, 33), token.ErrStale))
+	fmt.Println(set(900, leaseWith(34)))
+	fmt.Println(errors.Is(set(950, leaseWith(33)), token.ErrStale))
 	// Output:
 	// <nil>
 	// true
@@ -120,8 +132,8 @@ func Example_guard() {
 	}
 
 	fee := func(fence token.Token, key token.IdempotencyKey) {
-		w := token.Write{Resource: "account/ada", Token: fence, IdempotencyKey: key}
-		receipt, err := guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+		lease := leaseWith(fence)
+		receipt, err := guard.Do(ctx, token.WithIdempotencyKey(lease, key), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			var cents int64
 			err := tx.QueryRowContext(ctx, `UPDATE account SET cents = cents - 100 WHERE id = 'ada' RETURNING cents`).Scan(&cents)
 			return fmt.Append(nil, cents), err
@@ -150,6 +162,40 @@ func openGuard(ctx context.Context) (guard *sqlfence.Guard[*sql.Tx], closeAll fu
 		log.Fatal(err)
 	}
 	return guard, closeAll
+}
+
+// The workers of a leader share its lease. Except on SQLite, their transactions overlap.
+func Example_workers() {
+	ctx := context.Background() // use lease.Context() in a real program
+	guard, closeAll := openGuard(ctx)
+	defer closeAll()
+
+	lease := leaseWith(34)
+	var workers sync.WaitGroup
+	for _, id := range []string{"bob", "eve"} {
+		workers.Go(func() {
+			_, err := guard.DoConcurrent(ctx, lease, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+				_, err := tx.ExecContext(ctx, `UPDATE account SET cents = cents + 1 WHERE id = $1`, id)
+				return nil, err
+			})
+			fmt.Println(err)
+		})
+	}
+	workers.Wait()
+	// Output:
+	// <nil>
+	// <nil>
+}
+
+func Example_prune() {
+	ctx := context.Background()
+	guard, closeAll := openGuard(ctx)
+	defer closeAll()
+
+	const week = 7 * 24 * time.Hour
+	deleted, err := guard.PruneFences(ctx, week)
+	fmt.Println(deleted, err)
+	// Output: 0 <nil>
 }
 
 // Every node runs the nightly job under the lock, but only the first does the

@@ -122,7 +122,7 @@ func TestAccept_FailsAtEveryCall(t *testing.T) {
 					require.Equal(t, done, f.dbState(t) == dbState{fence: 5}, fc.last)
 					require.NoError(t, f.guard.Accept(context.Background(), w), fc.last)
 				}
-				require.GreaterOrEqual(t, faults, 4, "begin, lock, raise, commit")
+				require.GreaterOrEqual(t, faults, 3, "begin, raise, commit")
 			})
 		}
 	}

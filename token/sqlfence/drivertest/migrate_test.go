@@ -95,8 +95,8 @@ func TestGuard_MinimalPrivileges(t *testing.T) {
 	})
 	f.exec(t, `GRANT USAGE ON SCHEMA `+schema+` TO `+role)
 	f.exec(t, `GRANT SELECT ON palisade_schema TO `+role)
-	f.exec(t, `GRANT SELECT, INSERT, UPDATE ON palisade_fence TO `+role)
-	f.exec(t, `GRANT SELECT, INSERT, DELETE ON palisade_operation TO `+role)
+	f.exec(t, `GRANT SELECT, UPDATE ON palisade_floor TO `+role)
+	f.exec(t, `GRANT SELECT, INSERT, UPDATE, DELETE ON palisade_fence, palisade_registration, palisade_operation TO `+role)
 
 	limited := c.Copy()
 	limited.RuntimeParams["role"] = role
@@ -104,10 +104,11 @@ func TestGuard_MinimalPrivileges(t *testing.T) {
 	ctx := context.Background()
 	require.NoError(t, sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL))
 	g := newGuard(t, f.target, db, sqlfence.Config{})
-	_, err := g.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"},
-		func(context.Context, *sql.Tx) ([]byte, error) { return nil, nil })
+	_, err := g.DoConcurrent(ctx, token.WithIdempotencyKey(document(5), "export"), nothing)
 	require.NoError(t, err)
 	require.NoError(t, g.Accept(ctx, token.Write{Resource: "document", Token: 6}))
+	f.guard = g
+	require.Equal(t, 1, f.pruneAll(t))
 	_, err = g.PruneReceipts(ctx, pruneAge)
 	require.NoError(t, err)
 	_, err = db.ExecContext(ctx, `CREATE TABLE other (id bigint)`)

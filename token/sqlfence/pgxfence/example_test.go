@@ -40,3 +40,20 @@ func ExampleFence() {
 		log.Print(err)
 	}
 }
+
+var pool *pgxpool.Pool
+
+func ExampleNew() {
+	ctx := context.Background() // use lease.Context() in a real program
+	guard, err := pgxfence.New(pool, sqlfence.Config{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	_, err = guard.DoConcurrent(ctx, lease, func(ctx context.Context, tx pgx.Tx) ([]byte, error) {
+		_, err := tx.Exec(ctx, `UPDATE account SET cents = cents - 100 WHERE id = 'ada'`)
+		return nil, err
+	})
+	if err != nil {
+		log.Print(err)
+	}
+}

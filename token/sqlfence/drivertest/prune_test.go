@@ -1,0 +1,127 @@
+package drivertest
+
+import (
+	"database/sql"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/sqlfence"
+)
+
+// backdateFences makes every fence older than pruneAge.
+func (f fixture) backdateFences(t *testing.T) {
+	t.Helper()
+	at := `'2000-01-01'`
+	if f.dialect == sqlfence.SQLite {
+		at = `0`
+	}
+	f.exec(t, `UPDATE palisade_fence SET at = `+at)
+}
+
+func (f fixture) prune(t *testing.T) int {
+	t.Helper()
+	deleted, err := f.guard.PruneFences(t.Context(), pruneAge)
+	require.NoError(t, err)
+	return int(deleted)
+}
+
+func (f fixture) pruneAll(t *testing.T) int {
+	t.Helper()
+	f.backdateFences(t)
+	return f.prune(t)
+}
+
+// A leader's token is far below those of the orders, of which there are enough to fill batches.
+func TestPruneFences_KeepsLeaderThatWrites(t *testing.T) {
+	const orders = 26_000
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		rows := make([]string, orders)
+		for i := range rows {
+			rows[i] = fmt.Sprintf("('order/%d', 100)", i)
+		}
+		f.exec(t, `INSERT INTO palisade_fence (resource, token) VALUES `+strings.Join(rows, ", "))
+		lead := func() {
+			f.accept(t, "accepts", 5)
+			for resource, write := range map[string]writeFunc{"alone": f.guard.Do, "with workers": f.guard.DoConcurrent} {
+				_, err := write(t.Context(), token.Write{Resource: resource, Token: 5}, nothing)
+				require.NoError(t, err)
+			}
+		}
+		lead()
+		f.backdateFences(t)
+		lead()
+		require.Equal(t, orders, f.prune(t))
+		lead()
+
+		require.Equal(t, 3, f.pruneAll(t))
+		idle := token.Write{Resource: "with workers", Token: 5}
+		_, err := f.guard.DoConcurrent(t.Context(), idle, nothing)
+		require.Equal(t, &token.StaleError{Resource: idle.Resource, Given: 5, Highest: 100, Pruned: true}, err)
+	})
+}
+
+// Another holder writes, and its fence is pruned, between the transaction's snapshot and Fence.
+func TestPruneFences_AfterSnapshot(t *testing.T) {
+	onEachTx(t, func(t *testing.T, f fixture, begin beginFunc) {
+		if f.name == "SQLite/RollbackJournal" {
+			t.Skip("a reader blocks all writers")
+		}
+		const other = 5 // in the second round, pruning does not change the floor's token
+		for round, own := range []token.Token{4, 6} {
+			tx := begin(t, f)
+			require.NoError(t, tx.exec(`SELECT count(*) FROM parent`))
+			require.NoError(t, (<-f.goDo(t.Context(), other, f.increment(other))).err)
+			require.Equal(t, 1, f.pruneAll(t))
+			switch err := tx.fence(t.Context(), "document", own); {
+			case f.dialect.Retryable(err):
+				require.NotEqual(t, sql.LevelReadCommitted, f.level, "%v", err)
+			case own < other:
+				require.ErrorIs(t, err, token.ErrStale)
+			default:
+				require.NoError(t, err)
+				writes, err := tx.writes()
+				require.NoError(t, err)
+				require.EqualValues(t, round+1, writes)
+			}
+			_ = tx.rollback()
+		}
+	})
+}
+
+func TestPruneFences_DoesNotWaitForTransactions(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		if tgt.dialect == sqlfence.SQLite {
+			t.Skip("SQLite has one writer")
+		}
+		f := newFixture(t, tgt, sqlfence.Config{})
+		// The first two have the same CRC-32, and so the same floor.
+		const created, sameFloor = "plumless", "buckeroo"
+		for _, resource := range []string{sameFloor, "locked", "unused"} {
+			f.accept(t, resource, 5)
+		}
+		f.backdateFences(t)
+		tx := beginSQL(t, f)
+		require.NoError(t, tx.fence(t.Context(), "locked", 5))
+		require.NoError(t, tx.fence(t.Context(), created, 5))
+		require.Equal(t, 1, f.prune(t), "unused")
+		require.NoError(t, tx.commit())
+		require.Equal(t, 1, f.prune(t), sameFloor)
+	})
+}
+
+func TestGuard_MissingFloors(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		f.exec(t, `DELETE FROM palisade_floor`)
+		err := f.guard.Accept(t.Context(), document(5))
+		require.ErrorIs(t, err, sqlfence.ErrCorrupt)
+		require.ErrorContains(t, err, "call sqlfence.Migrate")
+		require.NoError(t, sqlfence.Migrate(t.Context(), f.db, f.dialect))
+		f.accept(t, "document", 5)
+	})
+}
