@@ -720,6 +720,28 @@ func TestNewNonce_DiffersAtOneInstant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { require.NotEqual(t, newNonce(), newNonce()) })
 }
 
+func TestLease_ReadsHasAllKeys(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
+		set, err := c.AcquireAll(t.Context(), []string{"write", "read"}, WithSharedKeys("read"))
+		require.NoError(t, err)
+		reads, err := set.Reads()
+		require.NoError(t, err)
+		shared, _ := set.Token("read")
+		exclusive, _ := set.Token("write")
+		require.Equal(t, []token.Write{{Resource: "read", Token: shared}, {Resource: "write", Token: exclusive}}, reads)
+
+		var guard token.Guard
+		for _, lease := range []*Lease{mustAcquire(t, c, "read", WithShared()), mustAcquire(t, c, "pool", WithPermits(1, 2))} {
+			require.NoError(t, guard.Read(lease, func() error { return nil }))
+			require.ErrorContains(t, guard.Accept(lease), "lock the key exclusively")
+		}
+		for _, lease := range []token.Lease{(*Lease)(nil), (*LeaseSet)(nil)} {
+			_, err := lease.Reads()
+			require.ErrorIs(t, err, token.ErrInvalid)
+		}
+	})
+}
+
 func TestLease_WritesHasOnlyExclusiveKeys(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		set, err := c.AcquireAll(t.Context(), []string{key2, "read", key1}, WithSharedKeys("read"))

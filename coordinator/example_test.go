@@ -77,7 +77,7 @@ func ExampleConnect() {
 	}
 	defer c.Close()
 
-	report := func(ctx context.Context, tok token.Token) error {
+	report := func(ctx context.Context, lease *coordinator.Lease) error {
 		slog.InfoContext(ctx, "writing the report", "token", tok)
 		return nil
 	}
@@ -91,7 +91,7 @@ func ExampleConnect() {
 			return err
 		}
 		defer lease.Release(ctx)
-		return report(lease.Context(), lease.Token())
+		return report(lease.Context(), lease)
 	}
 	if err := job(); err != nil {
 		log.Print(err)
@@ -264,8 +264,8 @@ func ExampleLease_Token() {
 
 	guard := token.NewGuard() // runs next to the protected resource
 	document := ""
-	write := func(text string, fence token.Token) error {
-		return guard.Do("document", fence, func() error {
+	write := func(text string, lease *coordinator.Lease) error {
+		return guard.Do(lease, func() error {
 			document = text
 			return nil
 		})
@@ -274,7 +274,7 @@ func ExampleLease_Token() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println("first holder:", write("draft", paused.Token()))
+	fmt.Println("first holder:", write("draft", paused))
 	if err := paused.Release(ctx); err != nil { // an expiry has the same effect
 		log.Fatal(err)
 	}
@@ -283,9 +283,9 @@ func ExampleLease_Token() {
 		log.Fatal(err)
 	}
 	defer next.Release(ctx)
-	fmt.Println("next holder:", write("final", next.Token()))
+	fmt.Println("next holder:", write("final", next))
 
-	err = write("draft, continued", paused.Token())
+	err = write("draft, continued", paused)
 	fmt.Println("late write is stale:", errors.Is(err, token.ErrStale))
 	fmt.Println("document:", document)
 	// Output:

@@ -50,7 +50,7 @@ func TestGuarantee_MutualExclusion(t *testing.T) {
 					if other := holder.Swap(lease); other != nil && other.Held() && lease.Held() {
 						t.Errorf("tokens %v and %v are both held", other.Token(), lease.Token())
 					}
-					if err := guard.Accept("key", lease.Token()); err != nil {
+					if err := guard.Accept(lease); err != nil {
 						t.Errorf("guard: %v", err)
 					}
 					grants.Add(1)
@@ -317,10 +317,9 @@ func TestGuarantee_DeadlockFreedom(t *testing.T) {
 					if holders[key].Add(1) != 1 {
 						t.Errorf("%q has two holders", key)
 					}
-					tok, _ := set.Token(key)
-					if err := guard.AcceptStrict(key, tok); err != nil {
-						t.Errorf("token of %q: %v", key, err)
-					}
+				}
+				if err := guard.AcceptStrict(set); err != nil {
+					t.Errorf("tokens of %v: %v", subset, err)
 				}
 				time.Sleep(2 * time.Millisecond)
 				for _, key := range subset {

@@ -7,19 +7,22 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
+// held stands in for the *coordinator.Lease that Acquire returns.
+func held(key string, t token.Token) token.Write { return token.Write{Resource: key, Token: t} }
+
 // A paused holder resumes after the next holder has written.
 func ExampleGuard_Do() {
 	var guard token.Guard
 	var document string
-	save := func(text string, fence token.Token) error {
-		return guard.Do("document", fence, func() error {
+	save := func(text string, lease token.Lease) error {
+		return guard.Do(lease, func() error {
 			document = text
 			return nil
 		})
 	}
 
-	fmt.Println(save("new holder's text", 34))
-	fmt.Println(save("old holder's text", 33))
+	fmt.Println(save("new holder's text", held("document", 34)))
+	fmt.Println(save("old holder's text", held("document", 33)))
 	fmt.Println(document)
 	// Output:
 	// <nil>
@@ -32,9 +35,9 @@ func ExampleGuard_Do() {
 func ExampleGuard_Read() {
 	var guard token.Guard
 	document := "first draft"
-	show := func(fence token.Token) {
-		err := guard.Read("document", fence, func() error {
-			fmt.Println(fence, "reads", document)
+	show := func(lease token.Lease) {
+		err := guard.Read(lease, func() error {
+			fmt.Println("read", document)
 			return nil
 		})
 		if err != nil {
@@ -42,16 +45,16 @@ func ExampleGuard_Read() {
 		}
 	}
 
-	show(35)
-	show(34)
-	fmt.Println(guard.Do("document", 36, func() error {
+	show(held("document", 35))
+	show(held("document", 34))
+	fmt.Println(guard.Do(held("document", 36), func() error {
 		document = "second draft"
 		return nil
 	}))
-	show(35)
+	show(held("document", 35))
 	// Output:
-	// 35 reads first draft
-	// 34 reads first draft
+	// read first draft
+	// read first draft
 	// <nil>
 	// token: stale: resource "document" rejected token 35: highest accepted is 36 (if the lease is still held, check that only one lock key protects the resource, and that the lease is exclusive; see docs/fencing.md)
 }

@@ -1,7 +1,6 @@
 package token
 
 import (
-	"cmp"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -11,11 +10,12 @@ import (
 // concurrent use. The zero value is ready to use and must not be copied after
 // first use.
 //
-// Each resource must always be protected by the same lock key, because tokens of
-// different keys are not comparable.
+// Its methods take a [Lease], whose keys name the resources. If you have only a token, pass a
+// [Write]. A Guard does not deduplicate writes, so it refuses an idempotency key.
 //
-// A Guard keeps one small entry per resource for its whole lifetime. Entries
-// cannot be removed, since that would let a stale holder write again.
+// A Guard does not prune. It keeps one small entry for each resource that it has seen, so its
+// memory grows with the number of distinct keys. If that has no bound, store the fence in each
+// entity instead, and check it with [Write.CheckFence].
 type Guard struct {
 	mu     sync.Mutex
 	fences map[string]*fence // entries are added, never removed
@@ -33,60 +33,68 @@ type fence struct {
 // NewGuard returns an empty Guard.
 func NewGuard() *Guard { return new(Guard) }
 
-// Accept raises the fence of resource to t. It blocks while a read or write of
-// the resource is running.
+// Accept raises the fence of each exclusive key of lease to the key's token. It blocks while a
+// read or write of one of those resources is running.
 //
-// It returns a [*StaleError] if t is below the fence, and [ErrInvalid] if t is
-// invalid or resource is empty. On error the fence is unchanged.
+// It returns a [*StaleError] if a token is below its fence. It returns [ErrInvalid] if lease is
+// invalid, is shared or of a semaphore, or has an idempotency key. On error no fence is changed.
 //
 // Accept does not protect a write made after it returns, because a newer holder
 // may write in between. Use [Guard.Do] for writes.
-func (g *Guard) Accept(resource string, t Token) error {
-	return g.run(resource, t, atLeast, func() error { return nil })
+func (g *Guard) Accept(lease Lease) error {
+	return g.run(lease, atLeast, func() error { return nil })
 }
 
 // AcceptStrict is like [Guard.Accept] but also rejects a token equal to the
 // fence.
-func (g *Guard) AcceptStrict(resource string, t Token) error {
-	return g.run(resource, t, greater, func() error { return nil })
+func (g *Guard) AcceptStrict(lease Lease) error {
+	return g.run(lease, greater, func() error { return nil })
 }
 
-// Do atomically raises the fence of resource to t and calls write, returning its
-// error. If [Guard.Accept] would reject the arguments, Do returns that error
+// Do atomically raises the fences of lease and calls write, returning its
+// error. If [Guard.Accept] would reject the lease, Do returns that error
 // without calling write. It returns [ErrInvalid] if write is nil.
+// The shared keys of a lease set are not checked.
 //
 // Calls for the same resource are serialized, so write deadlocks if it calls any
-// method other than Highest for that resource.
+// method other than Highest for that resource. To write several resources, pass a lease set
+// instead of nesting calls.
 //
-// The fence stays raised if write fails or panics. Otherwise a stale holder could
-// overwrite the part that was applied. The caller may retry with the same token.
-func (g *Guard) Do(resource string, t Token, write func() error) error {
-	return g.run(resource, t, atLeast, write)
+// The fences stay raised if write fails or panics. Otherwise a stale holder could
+// overwrite the part that was applied. The caller may retry with the same lease.
+func (g *Guard) Do(lease Lease, write func() error) error {
+	return g.run(lease, atLeast, write)
 }
 
 // DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which
 // allows one write per lease. A failed write uses up its token.
-func (g *Guard) DoStrict(resource string, t Token, write func() error) error {
-	return g.run(resource, t, greater, write)
+func (g *Guard) DoStrict(lease Lease, write func() error) error {
+	return g.run(lease, greater, write)
 }
 
-// Read atomically checks t against the fence of resource and calls read,
-// returning its error. It is for holders of a shared lease and does not raise the
-// fence, so a stale writer can still write between two calls. It rejects the same
-// arguments as [Guard.Do].
+// Read atomically checks the token of each key of lease against its fence and calls read,
+// returning its error. It is for holders of a shared lease and does not raise a
+// fence, so a stale writer can still write between two calls. It fails like [Guard.Do],
+// but accepts a lease of any mode.
 //
 // Reads of a resource run concurrently with each other, but wait for and block
 // writes. The read function must not modify the resource, and may deadlock if it
 // calls any method other than Highest for it.
-func (g *Guard) Read(resource string, t Token, read func() error) error {
-	if err := checkArgs(resource, t, read); err != nil {
+func (g *Guard) Read(lease Lease, read func() error) error {
+	reads, err := ReadsOf(lease)
+	if err != nil {
 		return err
 	}
-	f := g.fence(resource)
-	f.mu.RLock()
-	defer f.mu.RUnlock()
-	if err := (Write{Resource: resource, Token: t}).CheckFence(Token(f.highest.Load())); err != nil {
-		return err
+	if read == nil {
+		return errNilFunction
+	}
+	for _, r := range reads {
+		f := g.fence(r.Resource)
+		f.mu.RLock()
+		defer f.mu.RUnlock()
+		if err := r.CheckFence(Token(f.highest.Load())); err != nil {
+			return err
+		}
 	}
 	return read()
 }
@@ -107,8 +115,7 @@ func (g *Guard) Highest(resource string) Token {
 //
 // It returns [ErrFenceChanged] if the fence is another one, and [ErrInvalid] if r is invalid.
 func (g *Guard) ResetFence(r Reset) error {
-	// Unlike Reset.Validate, a Guard allows any name that is not empty.
-	if err := cmp.Or(checkToken(r.Resource, r.To), r.checkOrder()); err != nil {
+	if err := r.Validate(); err != nil {
 		return err
 	}
 	f := g.fence(r.Resource)
@@ -127,38 +134,31 @@ type rule func(given, highest Token) bool
 func atLeast(given, highest Token) bool { return given >= highest }
 func greater(given, highest Token) bool { return given > highest }
 
-func checkToken(resource string, t Token) error {
-	if resource == "" {
-		return fmt.Errorf("%w: empty resource name", ErrInvalid)
-	}
-	if err := t.check(); err != nil {
-		return fmt.Errorf("%w (for resource %s)", err, clip(resource))
-	}
-	return nil
-}
+var errNilFunction = fmt.Errorf("%w: nil function", ErrInvalid)
 
-func checkArgs(resource string, t Token, fn func() error) error {
-	if err := checkToken(resource, t); err != nil {
+func (g *Guard) run(lease Lease, allowed rule, write func() error) error {
+	writes, err := WritesOf(lease)
+	if err != nil {
 		return err
 	}
-	if fn == nil {
-		return fmt.Errorf("%w: nil function for resource %s", ErrInvalid, clip(resource))
+	if write == nil {
+		return errNilFunction
 	}
-	return nil
-}
-
-func (g *Guard) run(resource string, t Token, allowed rule, write func() error) error {
-	if err := checkArgs(resource, t, write); err != nil {
-		return err
+	// The writes are sorted, so all calls lock their resources in the same order.
+	for _, w := range writes {
+		if w.IdempotencyKey != "" {
+			return fmt.Errorf("%w: a token.Guard does not deduplicate writes: pass the lease without an idempotency key", ErrInvalid)
+		}
+		f := g.fence(w.Resource)
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if err := w.checkFence(allowed, Token(f.highest.Load())); err != nil {
+			return err
+		}
 	}
-	f := g.fence(resource)
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	highest := Token(f.highest.Load())
-	if !allowed(t, highest) {
-		return &StaleError{Resource: resource, Given: t, Highest: highest}
+	for _, w := range writes {
+		g.fence(w.Resource).highest.Store(uint64(w.Token))
 	}
-	f.highest.Store(uint64(t))
 	return write()
 }
 

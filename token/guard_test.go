@@ -25,44 +25,44 @@ func TestStaleError_Message(t *testing.T) {
 
 func TestGuard_AcceptStrict(t *testing.T) {
 	guard := token.NewGuard()
-	require.NoError(t, guard.AcceptStrict("disk", 4))
-	err := guard.AcceptStrict("disk", 4)
+	require.NoError(t, guard.AcceptStrict(held("disk", 4)))
+	err := guard.AcceptStrict(held("disk", 4))
 	require.ErrorIs(t, err, token.ErrStale)
 	require.EqualError(t, err, `token: stale: resource "disk" rejected token 4: already used`)
-	require.ErrorIs(t, guard.AcceptStrict("disk", 3), token.ErrStale)
-	require.NoError(t, guard.AcceptStrict("disk", 5))
-	require.NoError(t, guard.Accept("disk", 5))
-	require.ErrorIs(t, guard.AcceptStrict("disk", 5), token.ErrStale)
+	require.ErrorIs(t, guard.AcceptStrict(held("disk", 3)), token.ErrStale)
+	require.NoError(t, guard.AcceptStrict(held("disk", 5)))
+	require.NoError(t, guard.Accept(held("disk", 5)))
+	require.ErrorIs(t, guard.AcceptStrict(held("disk", 5)), token.ErrStale)
 }
 
 func TestGuard_InvalidArguments(t *testing.T) {
 	write := func() error { return errors.New("the write must not be called") }
-	for name, check := range map[string]func(*token.Guard, string, token.Token) error{
+	for name, check := range map[string]func(*token.Guard, token.Lease) error{
 		"Accept":       (*token.Guard).Accept,
 		"AcceptStrict": (*token.Guard).AcceptStrict,
-		"Do":           func(g *token.Guard, r string, t token.Token) error { return g.Do(r, t, write) },
-		"DoStrict":     func(g *token.Guard, r string, t token.Token) error { return g.DoStrict(r, t, write) },
+		"Do":           func(g *token.Guard, l token.Lease) error { return g.Do(l, write) },
+		"DoStrict":     func(g *token.Guard, l token.Lease) error { return g.DoStrict(l, write) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			guard := token.NewGuard()
-			err := check(guard, "", 5)
+			err := check(guard, held("", 5))
 			require.ErrorIs(t, err, token.ErrInvalid)
 			require.ErrorContains(t, err, "empty resource name")
-			err = check(guard, "disk", 0)
+			err = check(guard, held("disk", 0))
 			require.ErrorIs(t, err, token.ErrInvalid)
 			require.ErrorContains(t, err, `"disk"`)
 			for value, bad := range invalidTokens {
-				require.ErrorIs(t, check(guard, "disk", bad), token.ErrInvalid, value)
+				require.ErrorIs(t, check(guard, held("disk", bad)), token.ErrInvalid, value)
 			}
 			require.Zero(t, guard.Highest("disk"))
-			require.NoError(t, guard.Accept("disk", 1))
+			require.NoError(t, guard.Accept(held("disk", 1)))
 		})
 	}
 	t.Run("nil function", func(t *testing.T) {
 		guard := token.NewGuard()
-		require.ErrorIs(t, guard.Read("disk", 5, nil), token.ErrInvalid)
-		require.ErrorIs(t, guard.Do("disk", 5, nil), token.ErrInvalid)
-		require.ErrorIs(t, guard.DoStrict("disk", 5, nil), token.ErrInvalid)
+		require.ErrorIs(t, guard.Read(held("disk", 5), nil), token.ErrInvalid)
+		require.ErrorIs(t, guard.Do(held("disk", 5), nil), token.ErrInvalid)
+		require.ErrorIs(t, guard.DoStrict(held("disk", 5), nil), token.ErrInvalid)
 		require.Zero(t, guard.Highest("disk"))
 	})
 }
@@ -72,39 +72,39 @@ func TestGuard_Do(t *testing.T) {
 		guard := token.NewGuard()
 		calls := 0
 		failed := errors.New("disk full")
-		require.NoError(t, guard.Do("disk", 5, func() error { calls++; return nil }))
-		require.Same(t, failed, guard.Do("disk", 5, func() error { calls++; return failed }))
+		require.NoError(t, guard.Do(held("disk", 5), func() error { calls++; return nil }))
+		require.Same(t, failed, guard.Do(held("disk", 5), func() error { calls++; return failed }))
 		require.Equal(t, 2, calls)
 	})
 	t.Run("raises the fence before writing", func(t *testing.T) {
 		guard := token.NewGuard()
-		require.NoError(t, guard.Do("disk", 5, func() error {
+		require.NoError(t, guard.Do(held("disk", 5), func() error {
 			require.Equal(t, token.Token(5), guard.Highest("disk"))
 			return nil
 		}))
 	})
 	t.Run("panic keeps the fence and unlocks", func(t *testing.T) {
 		guard := token.NewGuard()
-		require.PanicsWithValue(t, "boom", func() { _ = guard.Do("disk", 5, func() error { panic("boom") }) })
+		require.PanicsWithValue(t, "boom", func() { _ = guard.Do(held("disk", 5), func() error { panic("boom") }) })
 		require.Equal(t, token.Token(5), guard.Highest("disk"))
-		require.ErrorIs(t, guard.Accept("disk", 4), token.ErrStale)
-		require.NoError(t, guard.Accept("disk", 6))
+		require.ErrorIs(t, guard.Accept(held("disk", 4)), token.ErrStale)
+		require.NoError(t, guard.Accept(held("disk", 6)))
 	})
 	t.Run("Goexit unlocks", func(t *testing.T) {
 		guard := token.NewGuard()
 		left := make(chan struct{})
 		go func() {
 			defer close(left)
-			_ = guard.Do("disk", 5, func() error { runtime.Goexit(); return nil })
+			_ = guard.Do(held("disk", 5), func() error { runtime.Goexit(); return nil })
 		}()
 		<-left
-		require.ErrorIs(t, guard.Accept("disk", 4), token.ErrStale)
-		require.NoError(t, guard.Accept("disk", 5))
+		require.ErrorIs(t, guard.Accept(held("disk", 4)), token.ErrStale)
+		require.NoError(t, guard.Accept(held("disk", 5)))
 	})
 	t.Run("resources are locked separately", func(t *testing.T) {
 		guard := token.NewGuard()
-		require.NoError(t, guard.Do("a", 5, func() error {
-			return guard.Do("b", 1, func() error { return guard.Accept("c", 1) })
+		require.NoError(t, guard.Do(held("a", 5), func() error {
+			return guard.Do(held("b", 1), func() error { return guard.Accept(held("c", 1)) })
 		}))
 	})
 }
@@ -123,7 +123,7 @@ func TestGuard_DoIsAtomic(t *testing.T) {
 			for i := range writes {
 				resource := random.IntN(resources)
 				given := token.Token(1 + i + random.IntN(writes/4))
-				_ = guard.Do(fmt.Sprint(resource), given, func() error {
+				_ = guard.Do(held(fmt.Sprint(resource), given), func() error {
 					cell := &cells[resource]
 					if cell.written != cell.half || cell.written > given {
 						t.Errorf("seed %d: token %d found %d and %d", seed, given, cell.written, cell.half)
@@ -134,7 +134,7 @@ func TestGuard_DoIsAtomic(t *testing.T) {
 					return nil
 				})
 				if random.IntN(4) == 0 {
-					_ = guard.Accept(fmt.Sprint(resource), given)
+					_ = guard.Accept(held(fmt.Sprint(resource), given))
 				}
 			}
 		})
@@ -148,16 +148,16 @@ func TestGuard_DoIsAtomic(t *testing.T) {
 // If Accept did not wait, the new holder could read before the old holder's write
 // completes.
 func TestGuard_AcceptWaitsForWrite(t *testing.T) {
-	for _, accept := range []func(*token.Guard, string, token.Token) error{
+	for _, accept := range []func(*token.Guard, token.Lease) error{
 		(*token.Guard).Accept, (*token.Guard).AcceptStrict,
 	} {
 		guard := token.NewGuard()
 		var written bool // synchronized only by the guard
 		accepted := make(chan struct{})
-		require.NoError(t, guard.Do("disk", 5, func() error {
+		require.NoError(t, guard.Do(held("disk", 5), func() error {
 			go func() {
 				defer close(accepted)
-				if err := accept(guard, "disk", 6); err != nil {
+				if err := accept(guard, held("disk", 6)); err != nil {
 					t.Error(err)
 				}
 				if !written {

@@ -22,7 +22,8 @@ func (w Write) Writes() ([]Write, error) { return []Write{w}, nil }
 func (w Write) Reads() ([]Write, error) { return []Write{w}, nil }
 
 // WithIdempotencyKey returns a Lease whose writes are those of lease, with key as their idempotency
-// key. A guard applies at most one write with that key to each resource.
+// key. A guard applies at most one write with that key to each resource. A call that cannot
+// deduplicate, such as a read, returns [ErrInvalid] for such a lease.
 func WithIdempotencyKey(lease Lease, key IdempotencyKey) Lease {
 	if lease == nil {
 		return nil
@@ -35,11 +36,14 @@ type idempotentLease struct {
 	key IdempotencyKey
 }
 
-func (l idempotentLease) Writes() ([]Write, error) {
+func (l idempotentLease) Writes() ([]Write, error) { return l.withKey(l.Lease.Writes) }
+func (l idempotentLease) Reads() ([]Write, error)  { return l.withKey(l.Lease.Reads) }
+
+func (l idempotentLease) withKey(list func() ([]Write, error)) ([]Write, error) {
 	if l.key == "" {
 		return nil, fmt.Errorf("%w: empty idempotency key", ErrInvalid)
 	}
-	writes, err := l.Lease.Writes()
+	writes, err := list()
 	writes = slices.Clone(writes)
 	for i := range writes {
 		writes[i].IdempotencyKey = l.key
@@ -48,11 +52,18 @@ func (l idempotentLease) Writes() ([]Write, error) {
 }
 
 // WritesOf returns the writes of lease. It is a building block for guards. The error wraps
-// [ErrInvalid] if lease is nil or has no exclusive key, or if a write is invalid.
+// [ErrInvalid] if lease is nil or has no exclusive key, or if the writes are invalid or not sorted.
 func WritesOf(lease Lease) ([]Write, error) { return validated(lease, Lease.Writes) }
 
-// ReadsOf is like [WritesOf] for the reads of lease, which may be shared.
-func ReadsOf(lease Lease) ([]Write, error) { return validated(lease, Lease.Reads) }
+// ReadsOf is like [WritesOf] for the reads of lease, which may be shared. It also refuses an
+// idempotency key, which a read would ignore.
+func ReadsOf(lease Lease) ([]Write, error) {
+	reads, err := validated(lease, Lease.Reads)
+	if slices.ContainsFunc(reads, func(r Write) bool { return r.IdempotencyKey != "" }) {
+		return nil, fmt.Errorf("%w: a read takes no idempotency key", ErrInvalid)
+	}
+	return reads, err
+}
 
 func validated(lease Lease, list func(Lease) ([]Write, error)) ([]Write, error) {
 	if lease == nil {
@@ -65,9 +76,15 @@ func validated(lease Lease, list func(Lease) ([]Write, error)) ([]Write, error) 
 	if len(writes) == 0 {
 		return nil, fmt.Errorf("%w: lease has no key", ErrInvalid)
 	}
-	for _, w := range writes {
+	for i, w := range writes {
 		if err := w.Validate(); err != nil {
 			return nil, err
+		}
+		// Guards lock the resources in this order. Two calls with opposite orders would wait for
+		// each other, and a call with a repeated resource would wait for itself.
+		if i > 0 && w.Resource <= writes[i-1].Resource {
+			return nil, fmt.Errorf("%w: the keys of a lease must be sorted and distinct, but %s follows %s",
+				ErrInvalid, clip(w.Resource), clip(writes[i-1].Resource))
 		}
 	}
 	return writes, nil

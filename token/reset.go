@@ -30,10 +30,6 @@ func (r Reset) Validate() error {
 	if err := (Write{Resource: r.Resource, Token: r.To}).Validate(); err != nil {
 		return err
 	}
-	return r.checkOrder()
-}
-
-func (r Reset) checkOrder() error {
 	if r.To >= r.From {
 		return fmt.Errorf("%w: the new fence %s of resource %s is not below %s", ErrInvalid, r.To, clip(r.Resource), r.From)
 	}

@@ -24,11 +24,11 @@ func TestGuard_ResetFence(t *testing.T) {
 	g := token.NewGuard()
 	reset := token.Reset{Resource: "r", From: 1000, To: 5}
 	require.ErrorIs(t, g.ResetFence(reset), token.ErrFenceChanged)
-	require.NoError(t, g.Accept("r", 1000))
+	require.NoError(t, g.Accept(held("r", 1000)))
 	require.NoError(t, g.ResetFence(reset))
 	require.NoError(t, g.ResetFence(reset), "a retry")
-	require.ErrorIs(t, g.Accept("r", 4), token.ErrStale)
-	require.NoError(t, g.Accept("r", 6))
+	require.ErrorIs(t, g.Accept(held("r", 4)), token.ErrStale)
+	require.NoError(t, g.Accept(held("r", 6)))
 	require.ErrorIs(t, g.ResetFence(reset), token.ErrFenceChanged)
 	require.Equal(t, token.Token(6), g.Highest("r"))
 }

@@ -3,6 +3,7 @@ package token_test
 import (
 	"math"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -61,4 +62,11 @@ func TestToken_Invalid(t *testing.T) {
 		require.False(t, bad.Valid(), name)
 		require.False(t, bad.IsZero(), name)
 	}
+}
+
+func TestAt_CountsMicrosecondsSince2026(t *testing.T) {
+	origin := time.Date(2026, time.January, 1, 0, 0, 0, 0, time.UTC)
+	require.Equal(t, token.Token(1_000_000), token.At(origin.Add(time.Second)))
+	require.Zero(t, token.At(origin.Add(-time.Second)))
+	require.Zero(t, token.At(time.Time{}))
 }

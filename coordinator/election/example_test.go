@@ -40,7 +40,7 @@ func ExampleElection_Run() {
 		fmt.Println("leading with a token:", lease.Token().Valid())
 		stop() // simulates SIGTERM
 
-		// Work until ctx is done, and send lease.Token() with every write.
+		// Work until ctx is done, and fence every write with the lease.
 		<-ctx.Done()
 		return nil
 	})

@@ -146,10 +146,10 @@ func ExampleClock_Freeze() {
 		}
 
 		var guard token.Guard
-		if err := guard.Accept("export", next.Token()); err != nil {
+		if err := guard.Accept(next); err != nil {
 			t.Errorf("the new holder's write: %v", err)
 		}
-		if err := guard.Accept("export", paused.Token()); !errors.Is(err, token.ErrStale) {
+		if err := guard.Accept(paused); !errors.Is(err, token.ErrStale) {
 			t.Errorf("the paused holder's write returned %v, want ErrStale", err)
 		}
 	})
@@ -197,10 +197,10 @@ func ExampleNode_Wipe() {
 		}
 
 		var guard token.Guard
-		if err := guard.Accept("export", next.Token()); err != nil {
+		if err := guard.Accept(next); err != nil {
 			t.Errorf("the new holder's write: %v", err)
 		}
-		if err := guard.Accept("export", old.Token()); !errors.Is(err, token.ErrStale) {
+		if err := guard.Accept(old); !errors.Is(err, token.ErrStale) {
 			t.Errorf("the old holder's write returned %v, want ErrStale", err)
 		}
 	})

@@ -125,7 +125,7 @@ func counter(name, help string) prometheus.Counter {
 // RecordStale increments palisade_stale_writes_total if err wraps
 // [token.ErrStale]. It returns err unchanged:
 //
-//	return m.RecordStale(guard.Accept(resource, lease.Token()))
+//	return m.RecordStale(guard.Accept(lease))
 //
 // With package httpfence, call it from Config.OnStale:
 //

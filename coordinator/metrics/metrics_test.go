@@ -133,8 +133,8 @@ func TestMetrics_Observe(t *testing.T) {
 func TestMetrics_RecordStale(t *testing.T) {
 	m := metrics.New()
 	guard := token.NewGuard()
-	require.NoError(t, m.RecordStale(guard.Accept("resource", 2)))
-	require.ErrorIs(t, m.RecordStale(guard.Accept("resource", 1)), token.ErrStale)
+	require.NoError(t, m.RecordStale(guard.Accept(token.Write{Resource: "resource", Token: 2})))
+	require.ErrorIs(t, m.RecordStale(guard.Accept(token.Write{Resource: "resource", Token: 1})), token.ErrStale)
 	require.ErrorIs(t, m.RecordStale(context.Canceled), context.Canceled)
 	require.Equal(t, 1.0, scrape(t, m)["stale_writes_total"])
 }

@@ -115,7 +115,6 @@ func queue(ctx context.Context, out *log.Logger, nodes cluster) error {
 func transfer(ctx context.Context, out *log.Logger, node *coordinator.Coordinator) error {
 	var guard token.Guard // tracks the highest token seen for each account
 	balance := map[string]int{"alice": 100, "bob": 100}
-	change := map[string]int{"alice": -30, "bob": +30}
 
 	out.Println("\ntransferring 30 from alice to bob")
 	leases, err := node.AcquireAll(ctx, []string{"alice", "bob"})
@@ -123,12 +122,16 @@ func transfer(ctx context.Context, out *log.Logger, node *coordinator.Coordinato
 		return err
 	}
 	defer leases.Release(ctx)
+	err = guard.Do(leases, func() error { // checks the tokens of both keys
+		balance["alice"] -= 30
+		balance["bob"] += 30
+		return nil
+	})
+	if err != nil {
+		return err
+	}
 	for _, key := range leases.Keys() {
-		// Each group issues its own tokens, so use the token of the key being written.
-		tok, _ := leases.Token(key)
-		if err := guard.Do(key, tok, func() error { balance[key] += change[key]; return nil }); err != nil {
-			return err
-		}
+		tok, _ := leases.Token(key) // each group issues its own tokens
 		info, err := node.Inspect(ctx, key)
 		if err != nil {
 			return err
@@ -143,8 +146,8 @@ func transfer(ctx context.Context, out *log.Logger, node *coordinator.Coordinato
 func staleWrite(ctx context.Context, out *log.Logger, nodes cluster) error {
 	var guard token.Guard
 	var document string
-	write := func(tok token.Token, text string) error {
-		return guard.Do("document", tok, func() error { document = text; return nil })
+	write := func(lease *coordinator.Lease, text string) error {
+		return guard.Do(lease, func() error { document = text; return nil })
 	}
 
 	// WithMaxHold makes the lease expire, as a long process pause would.
@@ -156,12 +159,12 @@ func staleWrite(ctx context.Context, out *log.Logger, nodes cluster) error {
 
 	err = nodes[2].Do(ctx, "document", func(_ context.Context, l *coordinator.Lease) error {
 		out.Printf("lease expired; node 2 acquired document with token %s", l.Token())
-		return write(l.Token(), "written by node 2")
+		return write(l, "written by node 2")
 	})
 	if err != nil {
 		return err
 	}
-	if err := write(stalled.Token(), "written by node 1"); errors.Is(err, token.ErrStale) {
+	if err := write(stalled, "written by node 1"); errors.Is(err, token.ErrStale) {
 		out.Printf("node 1 resumed; write rejected: %v", err)
 	}
 	out.Printf("document: %s", document)

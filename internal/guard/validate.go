@@ -21,3 +21,26 @@ func ValidateIdempotencyKey(resource string, key token.IdempotencyKey) error {
 	}
 	return nil
 }
+
+// SingleWrite is like token.WritesOf for a guard that cannot change several fences atomically. It
+// returns token.ErrInvalid if lease has more than one exclusive key.
+func SingleWrite(lease token.Lease) (token.Write, error) {
+	return single(lease, token.WritesOf, "Writes")
+}
+
+// SingleRead is like SingleWrite for the reads of lease.
+func SingleRead(lease token.Lease) (token.Write, error) {
+	return single(lease, token.ReadsOf, "Reads")
+}
+
+func single(lease token.Lease, list func(token.Lease) ([]token.Write, error), method string) (token.Write, error) {
+	writes, err := list(lease)
+	if err != nil {
+		return token.Write{}, err
+	}
+	if len(writes) > 1 {
+		return token.Write{}, fmt.Errorf("%w: this guard cannot fence %d keys atomically: make one call for each element of lease.%s()",
+			token.ErrInvalid, len(writes), method)
+	}
+	return writes[0], nil
+}

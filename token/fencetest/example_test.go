@@ -28,15 +28,15 @@ func (m *memory) AppendStrict(ctx context.Context, w token.Write, entry string) 
 	return m.write(ctx, m.guard.DoStrict, w, entry)
 }
 
-// write checks the context and name limits itself, because token.Guard does not.
+// write checks the context itself, because token.Guard does not.
 func (m *memory) write(
-	ctx context.Context, do func(string, token.Token, func() error) error, w token.Write, entry string,
+	ctx context.Context, do func(token.Lease, func() error) error, w token.Write, entry string,
 ) (token.Receipt, error) {
-	if err := errors.Join(ctx.Err(), w.Validate()); err != nil {
+	if err := ctx.Err(); err != nil {
 		return token.Receipt{}, err
 	}
 	receipt := token.Receipt{Token: w.Token}
-	err := do(w.Resource, w.Token, func() error {
+	err := do(w, func() error {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		m.lists[w.Resource] = append(m.lists[w.Resource], entry)
@@ -50,17 +50,17 @@ func (m *memory) write(
 }
 
 func (m *memory) Accept(ctx context.Context, w token.Write) error {
-	if err := errors.Join(ctx.Err(), w.Validate()); err != nil {
+	if err := ctx.Err(); err != nil {
 		return err
 	}
-	return m.guard.Accept(w.Resource, w.Token)
+	return m.guard.Accept(w)
 }
 
 func (m *memory) ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) (list []string, err error) {
-	if err := errors.Join(ctx.Err(), token.Write{Resource: resource, Token: t}.Validate()); err != nil {
+	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	err = m.guard.Read(resource, t, func() error {
+	err = m.guard.Read(token.Write{Resource: resource, Token: t}, func() error {
 		checked()
 		list, err = m.Entries(ctx, resource)
 		return err

@@ -21,6 +21,10 @@ type sharedLease struct{ httpfence.Lease }
 
 func (sharedLease) Writes() ([]token.Write, error) { return nil, token.ErrInvalid }
 
+func (l sharedLease) Reads() ([]token.Write, error) {
+	return []token.Write{{Resource: "a", Token: l.Token()}}, nil
+}
+
 func TestTransport_TakesModeFromLease(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set(httpfence.SharedHeader, r.Header.Get(httpfence.SharedHeader))

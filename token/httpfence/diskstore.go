@@ -26,7 +26,7 @@ var (
 	// ErrCorrupt reports that the file of a resource is damaged or has an unknown format. All
 	// requests for the resource fail, because guessing its fence could accept a stale writer. To
 	// repair it, acquire the resource's lock key exclusively, stop all other requests for it,
-	// delete the file and call [Guard.Accept] with the token of that lease.
+	// delete the file and call [Guard.Accept] with that lease.
 	ErrCorrupt = errors.New("httpfence: corrupt fence")
 )
 

@@ -215,15 +215,20 @@ func (g *Guard) wrap(next http.Handler, check fenceCheck) http.Handler {
 	})
 }
 
-// Accept raises the fence of w.Resource to w.Token without writing. A new holder
+// Accept raises the fence of the lease's key to its token without writing. A new holder
 // calls it before reading. It blocks until the resource is free or ctx is done.
 //
-// It returns a [*token.StaleError] for a stale token, and [token.ErrInvalid] if w
-// is invalid, has an idempotency key or is rejected by [Config.Verify]. If ctx is
+// The key must be the name that [Config.Resource] returns, such as "/documents/7". If it is not,
+// pass a [token.Write] with that name. Otherwise Accept raises a fence that no request checks.
+//
+// It returns a [*token.StaleError] for a stale token, and [token.ErrInvalid] if lease
+// is invalid, is shared or of a semaphore, has several exclusive keys,
+// has an idempotency key or is rejected by [Config.Verify]. If ctx is
 // canceled, the error wraps [context.Canceled]. Other errors wrap [ErrUnavailable] and their
 // cause. After a cancellation or a store error, the fence may have been raised.
-func (g *Guard) Accept(ctx context.Context, w token.Write) error {
-	if err := w.Validate(); err != nil {
+func (g *Guard) Accept(ctx context.Context, lease token.Lease) error {
+	w, err := guard.SingleWrite(lease)
+	if err != nil {
 		return err
 	}
 	if w.IdempotencyKey != "" {

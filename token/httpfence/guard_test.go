@@ -63,6 +63,7 @@ func TestGuard_Accept(t *testing.T) {
 	require.ErrorIs(t, s.guard.Accept(ctx, token.Write{Resource: "a", Token: 6, IdempotencyKey: "op"}), token.ErrInvalid)
 	require.ErrorIs(t, s.guard.Accept(ctx, token.Write{Resource: "", Token: 6}), token.ErrInvalid)
 	require.ErrorIs(t, s.guard.Accept(ctx, token.Write{Resource: "a"}), token.ErrInvalid)
+	require.ErrorIs(t, s.guard.Accept(ctx, sharedLease{staticLease(6)}), token.ErrInvalid)
 	require.Equal(t, token.Token(5), s.highest("a"))
 	require.Zero(t, s.highest(""))
 }

@@ -13,7 +13,9 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Lease is the subset of *coordinator.Lease that a [Transport] uses.
+// Lease is the subset of *coordinator.Lease that a [Transport] uses. A request carries one token,
+// so a lease set does not implement it. For a key of a set, or for a bare token, set [TokenHeader]
+// yourself, and [SharedHeader] too if the key is not locked exclusively.
 type Lease interface {
 	// Token returns the fencing token.
 	Token() token.Token

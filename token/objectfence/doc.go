@@ -19,7 +19,9 @@
 //
 // # Limitations
 //
-// Old versions accumulate until [Guard.DeleteUnreferenced] is called.
+// Old versions accumulate until [Guard.DeleteUnreferenced] is called. Fences are not pruned: each
+// resource keeps one pointer beside its current version. The pointer's size does not grow with the
+// number of writes beyond [Config.MaxIdempotencyKeys] receipts and 32 swap IDs.
 //
 // A server or proxy that ignores If-Match or If-None-Match defeats the guard, so
 // call [Check] at startup. Reads must not be served from a stale cache.

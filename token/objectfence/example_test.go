@@ -20,19 +20,21 @@ func Example() {
 		log.Fatal(err)
 	}
 
-	// In a real program, the token comes from lease.Token().
-	report := func(fence token.Token, day token.IdempotencyKey, line string) {
-		w := token.Write{Resource: "report", Token: fence, IdempotencyKey: day}
-		receipt, err := guard.Do(context.Background(), w, func(_ context.Context, old []byte) (objectfence.Update, error) {
+	report := func(lease token.Lease, day token.IdempotencyKey, line string) {
+		once := token.WithIdempotencyKey(lease, day)
+		receipt, err := guard.Do(context.Background(), once, func(_ context.Context, old []byte) (objectfence.Update, error) {
 			body := append(old, line...)
 			return objectfence.Update{Body: body, Value: fmt.Appendf(nil, "%d bytes", len(body))}, nil
 		})
 		fmt.Printf("%s, token %s, replayed %t, error %v\n", receipt.Value, receipt.Token, receipt.Replayed, err)
 	}
-	report(33, "monday", "one\n")
-	report(34, "tuesday", "two\n")
-	report(33, "wednesday", "late\n")
-	report(34, "monday", "one\n")
+	// In a real program, these are the leases that Acquire returns for the key "report".
+	first := token.Write{Resource: "report", Token: 33}
+	second := token.Write{Resource: "report", Token: 34}
+	report(first, "monday", "one\n")
+	report(second, "tuesday", "two\n")
+	report(first, "wednesday", "late\n")
+	report(second, "monday", "one\n")
 	content, err := guard.Current(context.Background(), "report")
 	fmt.Printf("%q, token %s, error %v\n", content.Body, content.Token, err)
 	// Output:
@@ -51,9 +53,9 @@ func ExampleGuard_Put() {
 	if err != nil {
 		log.Fatal(err)
 	}
+	lease := token.Write{Resource: "report", Token: 5} // in a real program, from Acquire
 	for _, text := range []string{"first", "second", "third"} {
-		w := token.Write{Resource: "report", Token: 5}
-		if _, err := guard.Put(ctx, w, strings.NewReader(text)); err != nil {
+		if _, err := guard.Put(ctx, lease, strings.NewReader(text)); err != nil {
 			log.Fatal(err)
 		}
 	}

@@ -35,6 +35,10 @@ type Config struct {
 // Guard protects resources in a [Store]. It is safe for concurrent use, and
 // guards in different processes may share a store. Its methods block on the store
 // until their context is done.
+//
+// The key of a [token.Lease] names the resource. If you have only a token, pass a [token.Write].
+// A write returns [token.ErrInvalid] if the lease is shared or of a semaphore. So does any call
+// that would cover several keys of a lease set, because a store swaps one object at a time.
 type Guard struct {
 	store   Store
 	maxKeys int
@@ -72,13 +76,14 @@ func New(config Config) (*Guard, error) {
 	return g, nil
 }
 
-// Accept raises the fence of w.Resource to w.Token without changing the content.
+// Accept raises the fence of the lease's key to its token without changing the content.
 // A new holder calls it before reading.
 //
-// It blocks and fails like [Guard.Do], and returns [token.ErrInvalid] if w has an
+// It blocks and fails like [Guard.Do], and returns [token.ErrInvalid] if lease has an
 // idempotency key. It costs one Get, plus one PutIf if the fence changes.
-func (g *Guard) Accept(ctx context.Context, w token.Write) error {
-	if err := w.Validate(); err != nil {
+func (g *Guard) Accept(ctx context.Context, lease token.Lease) error {
+	w, err := guard.SingleWrite(lease)
+	if err != nil {
 		return err
 	}
 	if w.IdempotencyKey != "" {
@@ -189,15 +194,15 @@ func (g *Guard) withCurrent(ctx context.Context, resource string, load func(cur 
 	return err
 }
 
-// Read is like [Guard.Current] but returns a [*token.StaleError] if t is below
+// Read is like [Guard.Current] but returns a [*token.StaleError] if the token of lease is below
 // the fence stored with the content. It is for holders of a shared lease and does
 // not raise the fence, so a stale writer can still write between two calls.
-func (g *Guard) Read(ctx context.Context, resource string, t token.Token) (Content, error) {
-	w := token.Write{Resource: resource, Token: t}
-	if err := w.Validate(); err != nil {
+func (g *Guard) Read(ctx context.Context, lease token.Lease) (Content, error) {
+	w, err := guard.SingleRead(lease)
+	if err != nil {
 		return Content{}, err
 	}
-	content, err := g.Current(ctx, resource)
+	content, err := g.Current(ctx, w.Resource)
 	if err != nil {
 		return Content{}, err
 	}
@@ -230,8 +235,8 @@ type Update struct {
 // errSuperseded reports that the pointer changed after it was read.
 var errSuperseded = errors.New("pointer superseded")
 
-// Do atomically replaces the content of w.Resource with the result of change,
-// raises the fence to w.Token, and records w.IdempotencyKey if it is set. If the
+// Do atomically replaces the content of the lease's key with the result of change,
+// raises the fence to its token, and records its idempotency key if it has one. If the
 // key is already recorded, Do raises the fence if necessary and returns the
 // original receipt without calling change, even for a stale token.
 //
@@ -246,25 +251,26 @@ var errSuperseded = errors.New("pointer superseded")
 // is unchanged, unless the error is [token.ErrUnknownOutcome]. An unused version
 // may remain; see [Guard.DeleteUnreferenced].
 func (g *Guard) Do(
-	ctx context.Context, w token.Write, change func(ctx context.Context, old []byte) (Update, error),
+	ctx context.Context, lease token.Lease, change func(ctx context.Context, old []byte) (Update, error),
 ) (token.Receipt, error) {
-	return g.write(ctx, w, w.CheckFence, change)
+	return g.write(ctx, lease, token.Write.CheckFence, change)
 }
 
 // DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which
 // allows one write per lease. It therefore also rejects a token that was already
 // passed to [Guard.Accept].
 func (g *Guard) DoStrict(
-	ctx context.Context, w token.Write, change func(ctx context.Context, old []byte) (Update, error),
+	ctx context.Context, lease token.Lease, change func(ctx context.Context, old []byte) (Update, error),
 ) (token.Receipt, error) {
-	return g.write(ctx, w, w.CheckFenceStrict, change)
+	return g.write(ctx, lease, token.Write.CheckFenceStrict, change)
 }
 
 func (g *Guard) write(
-	ctx context.Context, w token.Write, check func(highest token.Token) error,
+	ctx context.Context, lease token.Lease, check func(w token.Write, highest token.Token) error,
 	change func(ctx context.Context, old []byte) (Update, error),
 ) (receipt token.Receipt, err error) {
-	if err := w.Validate(); err != nil {
+	w, err := guard.SingleWrite(lease)
+	if err != nil {
 		return token.Receipt{}, err
 	}
 	if change == nil {
@@ -278,7 +284,7 @@ func (g *Guard) write(
 				return raise(cur, w), nil
 			}
 		}
-		if err := check(cur.Token); err != nil {
+		if err := check(w, cur.Token); err != nil {
 			return nil, err
 		}
 		next, value, err := g.prepare(ctx, cur, w, change)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"runtime"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -364,4 +365,31 @@ func TestGuard_DeleteUnreferenced(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "other\nfive", contentOf(t, g, "r"))
 	})
+}
+
+// fakeLease returns fixed writes and reads.
+type fakeLease struct{ writes, reads []token.Write }
+
+func (l fakeLease) Writes() ([]token.Write, error) { return l.writes, nil }
+func (l fakeLease) Reads() ([]token.Write, error)  { return l.reads, nil }
+
+func TestGuard_WritesNeedOneExclusiveKey(t *testing.T) {
+	ctx := t.Context()
+	g, err := New(Config{Store: NewMemStore()})
+	require.NoError(t, err)
+	keys := []token.Write{{Resource: "a", Token: 5}, {Resource: "b", Token: 5}}
+	shared := fakeLease{reads: keys[:1]}
+	set := fakeLease{writes: keys, reads: keys}
+	for _, lease := range []token.Lease{nil, shared, set} {
+		require.ErrorIs(t, g.Accept(ctx, lease), token.ErrInvalid)
+		_, err = g.Put(ctx, lease, strings.NewReader("text"))
+		require.ErrorIs(t, err, token.ErrInvalid)
+		_, err = g.Do(ctx, lease, func(context.Context, []byte) (Update, error) { return Update{}, nil })
+		require.ErrorIs(t, err, token.ErrInvalid)
+	}
+	content, err := g.Read(ctx, shared)
+	require.NoError(t, err)
+	require.Zero(t, content)
+	_, err = g.Read(ctx, set)
+	require.ErrorContains(t, err, "one call for each element of lease.Reads()")
 }

@@ -66,6 +66,8 @@ func (g listGuard) AppendStrict(ctx context.Context, w token.Write, entry string
 	return g.DoStrict(ctx, w, add(entry))
 }
 
+func (g listGuard) Accept(ctx context.Context, w token.Write) error { return g.Guard.Accept(ctx, w) }
+
 func add(entry string) func(context.Context, []byte) (Update, error) {
 	return func(_ context.Context, old []byte) (Update, error) {
 		list := append(lines(old), entry)
@@ -82,7 +84,7 @@ func (g listGuard) Entries(ctx context.Context, resource string) ([]string, erro
 }
 
 func (g listGuard) ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) ([]string, error) {
-	content, err := g.Read(ctx, resource, t)
+	content, err := g.Read(ctx, token.Write{Resource: resource, Token: t})
 	if err == nil {
 		checked()
 	}

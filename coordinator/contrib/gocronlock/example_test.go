@@ -51,7 +51,7 @@ func ExampleLocker() {
 		ctx, cancel := lease.Bind(ctx)
 		defer cancel()
 
-		// Work until ctx is done, and send lease.Token() with every write.
+		// Work until ctx is done, and fence every write with the lease.
 		fmt.Println("running with a token:", lease.Token().Valid())
 		done <- struct{}{}
 		return ctx.Err()
@@ -84,7 +84,7 @@ func ExampleElector() {
 
 	done := make(chan struct{}, 1)
 	task := elector.Task(func(ctx context.Context, lease *coordinator.Lease) error {
-		// Work until ctx is done, and send lease.Token() with every write.
+		// Work until ctx is done, and fence every write with the lease.
 		fmt.Println("running with a token:", lease.Token().Valid())
 		done <- struct{}{}
 		return ctx.Err()

@@ -27,7 +27,7 @@ func Example() {
 	}
 	defer c.Close()
 	ctx, stop := context.WithCancel(context.Background())
-	work := func(context.Context, token.Token) {
+	work := func(context.Context, token.Lease) {
 		fmt.Println("leading")
 		stop()
 	}
@@ -40,7 +40,7 @@ func Example() {
 		RenewDeadline: 10 * time.Second,
 		RetryPeriod:   2 * time.Second,
 		Callbacks: leaderelection.LeaderCallbacks{
-			OnStartedLeading: func(ctx context.Context) { work(ctx, lock.Lease().Token()) },
+			OnStartedLeading: func(ctx context.Context) { work(ctx, lock.Lease()) },
 			OnStoppedLeading: func() { fmt.Println("stopped") },
 		},
 	})

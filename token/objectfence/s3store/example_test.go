@@ -17,13 +17,13 @@ import (
 // Stream standard input to S3 in a fenced write, delete the old versions and copy the content to
 // standard output. The region, credentials and endpoint come from the standard AWS configuration.
 func Example() {
-	// In a real program, the token comes from lease.Token().
-	if err := replaceReport(context.Background(), "my-bucket", 33); err != nil {
+	lease := token.Write{Resource: "report", Token: 33} // in a real program, from Acquire
+	if err := replaceReport(context.Background(), "my-bucket", lease); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func replaceReport(ctx context.Context, bucket string, fence token.Token) error {
+func replaceReport(ctx context.Context, bucket string, lease token.Lease) error {
 	cfg, err := config.LoadDefaultConfig(ctx)
 	if err != nil {
 		return err
@@ -41,7 +41,7 @@ func replaceReport(ctx context.Context, bucket string, fence token.Token) error 
 		return err
 	}
 
-	receipt, err := guard.Put(ctx, token.Write{Resource: "report", Token: fence}, os.Stdin)
+	receipt, err := guard.Put(ctx, lease, os.Stdin)
 	if err != nil {
 		return err
 	}

@@ -107,7 +107,7 @@ func (g *listGuard) Entries(ctx context.Context, resource string) ([]string, err
 }
 
 func (g *listGuard) ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) ([]string, error) {
-	content, err := g.next().Read(ctx, resource, t)
+	content, err := g.next().Read(ctx, token.Write{Resource: resource, Token: t})
 	if err == nil {
 		checked()
 	}

@@ -247,7 +247,7 @@ func (r *register) Read(key string, t token.Token) (value string, err error) {
 	r.delay()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	err = r.guard.Read(key, t, func() error {
+	err = r.guard.Read(token.Write{Resource: key, Token: t}, func() error {
 		value = r.values[key]
 		return nil
 	})
@@ -258,7 +258,7 @@ func (r *register) Write(key string, t token.Token, value string) error {
 	r.delay()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if err := r.guard.Accept(key, t); err != nil {
+	if err := r.guard.Accept(token.Write{Resource: key, Token: t}); err != nil {
 		return err
 	}
 	if r.values == nil {

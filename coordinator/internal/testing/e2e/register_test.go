@@ -62,7 +62,7 @@ func (r *Register) Write(a Access, stale *bool) error {
 	if round == nil {
 		return errRoundClosed
 	}
-	switch err := round.guard.Accept(a.Key, a.Token); {
+	switch err := round.guard.Accept(token.Write{Resource: a.Key, Token: a.Token}); {
 	case err == nil:
 		round.Values[a.Key] = a.Value
 		r.accepted[a.Node]++
@@ -90,7 +90,7 @@ func (r *Register) Read(a Access, result *ReadResult) error {
 	if round == nil {
 		return errRoundClosed
 	}
-	err := round.guard.Read(a.Key, a.Token, func() error {
+	err := round.guard.Read(token.Write{Resource: a.Key, Token: a.Token}, func() error {
 		result.Value = round.Values[a.Key]
 		return nil
 	})

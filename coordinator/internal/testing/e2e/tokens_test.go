@@ -20,7 +20,7 @@ func TestTokens_ContinueAfterAllDirectoriesAreWiped(t *testing.T) {
 		c.start(c.ids...)
 		tok := c.token(1, "Acquire", "key")
 		t.Log("token", tok)
-		require.NoError(t, database.AcceptStrict("row", tok))
+		require.NoError(t, database.AcceptStrict(token.Write{Resource: "row", Token: tok}))
 		for _, id := range c.ids {
 			c.kill(id)
 			require.NoError(t, os.RemoveAll(c.dataDir(id)))

@@ -36,7 +36,7 @@ type file struct {
 
 func (f *file) write(t token.Token, text string) func() error {
 	return func() error {
-		return f.guard.Do("file", t, func() error {
+		return f.guard.Do(token.Write{Resource: "file", Token: t}, func() error {
 			f.mu.Lock()
 			defer f.mu.Unlock()
 			f.text = text

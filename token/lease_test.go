@@ -1,0 +1,68 @@
+package token_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/token"
+)
+
+// leaseSet is a lease whose keys are all exclusive.
+type leaseSet []token.Write
+
+func (s leaseSet) Writes() ([]token.Write, error) { return s, nil }
+func (s leaseSet) Reads() ([]token.Write, error)  { return s, nil }
+
+func TestLease_Invalid(t *testing.T) {
+	for name, lease := range map[string]token.Lease{
+		"nil":                      nil,
+		"no key":                   leaseSet{},
+		"zero token":               leaseSet{held("a", 1), held("b", 0)},
+		"not sorted":               leaseSet{held("b", 1), held("a", 1)},
+		"repeated key":             leaseSet{held("a", 1), held("a", 1)},
+		"nil with idempotency key": token.WithIdempotencyKey(nil, "op"),
+		"empty idempotency key":    token.WithIdempotencyKey(held("a", 1), ""),
+	} {
+		_, err := token.WritesOf(lease)
+		require.ErrorIs(t, err, token.ErrInvalid, name)
+		_, err = token.ReadsOf(lease)
+		require.ErrorIs(t, err, token.ErrInvalid, name)
+	}
+}
+
+func TestWithIdempotencyKey_AppliesToEachWrite(t *testing.T) {
+	set := leaseSet{held("a", 1), held("b", 2)}
+	writes, err := token.WritesOf(token.WithIdempotencyKey(set, "op"))
+	require.NoError(t, err)
+	require.Equal(t, []token.Write{
+		{Resource: "a", Token: 1, IdempotencyKey: "op"},
+		{Resource: "b", Token: 2, IdempotencyKey: "op"},
+	}, writes)
+	require.Empty(t, set[0].IdempotencyKey, "the original lease is unchanged")
+}
+
+func TestGuard_RefusesIdempotencyKey(t *testing.T) {
+	var guard token.Guard
+	lease := token.WithIdempotencyKey(held("a", 1), "op")
+	nothing := func() error { return nil }
+	require.ErrorIs(t, guard.Do(lease, nothing), token.ErrInvalid)
+	require.ErrorIs(t, guard.Read(lease, nothing), token.ErrInvalid)
+	require.Zero(t, guard.Highest("a"))
+}
+
+func TestGuard_LeaseSetRaisesAllFencesOrNone(t *testing.T) {
+	var guard token.Guard
+	calls := 0
+	count := func() error {
+		calls++
+		return nil
+	}
+	require.NoError(t, guard.Do(leaseSet{held("a", 3), held("b", 7)}, count))
+	partlyStale := leaseSet{held("a", 4), held("b", 6)}
+	require.ErrorIs(t, guard.Do(partlyStale, count), token.ErrStale)
+	require.ErrorIs(t, guard.Read(partlyStale, count), token.ErrStale)
+	require.Equal(t, 1, calls)
+	require.Equal(t, token.Token(3), guard.Highest("a"))
+	require.Equal(t, token.Token(7), guard.Highest("b"))
+}
