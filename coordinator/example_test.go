@@ -78,7 +78,7 @@ func ExampleConnect() {
 	defer c.Close()
 
 	report := func(ctx context.Context, lease *coordinator.Lease) error {
-		slog.InfoContext(ctx, "writing the report", "token", tok)
+		slog.InfoContext(ctx, "writing the report", "token", lease.Token())
 		return nil
 	}
 	// A cron job skips its run while another one is in progress.

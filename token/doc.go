@@ -10,6 +10,9 @@
 // httpfence and objectfence protect durable state. Packages sqlfence and objectfence also
 // deduplicate retries by [IdempotencyKey].
 //
+// Guards take a [Lease], whose keys name the resources. A caller that has only a token passes a
+// [Write] instead.
+//
 // # Values
 //
 // A token is an integer from 1 to 2^53-1, so it fits a signed BIGINT column and a float64.
@@ -55,4 +58,9 @@
 //     shared leases and semaphores must not be used to write.
 //  12. A guard cannot tell whether a token was issued. One that is too high makes
 //     the tokens of all holders stale, until a [Reset] repairs the fence.
+//  13. A guard may prune a fence only after it has raised its floor to at least that
+//     fence, as durably as the fence was stored. A resource without a fence is checked
+//     against the floor, so a stale token stays stale. Clocks only choose what to prune.
+//     A guard keeps a fence that is in use, whose holder the floor might reject, and one
+//     that is too high for its age (see [At]), which as the floor would reject new leases.
 package token

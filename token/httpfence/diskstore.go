@@ -11,10 +11,13 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
+	"time"
 
 	"github.com/gofrs/flock"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -27,25 +30,36 @@ var (
 	// requests for the resource fail, because guessing its fence could accept a stale writer. To
 	// repair it, acquire the resource's lock key exclusively, stop all other requests for it,
 	// delete the file and call [Guard.Accept] with that lease.
+	//
+	// If the damaged file is named "floor", requests fail for all resources without a fence. Delete
+	// it only after every process that may still use an expired lease has been restarted.
 	ErrCorrupt = errors.New("httpfence: corrupt fence")
 )
 
-const lockFile = "lock"
+const (
+	lockFile  = "lock"
+	floorFile = "floor"
+	// floorResource is the name under which the floor is stored like a fence. No resource has it.
+	floorResource = ""
+)
 
 // DiskStore is a durable [Store] that keeps one small file for each resource in a local
 // directory. Only the owner can read the files.
 //
 // Raising a fence replaces the resource's file, and syncs it and the directory. A call that fails,
-// for example on a full disk, can be retried. Files are never deleted, and their number is not
-// limited; limit it with [Config.Resource].
+// for example on a full disk, can be retried. The number of files is not limited; delete old ones
+// with [Guard.PruneFences]. The modification time of a file is the time of its last use.
 type DiskStore struct {
 	dir string
 	// writeFile is osutil.WriteFile, except in tests.
 	writeFile func(path string, data []byte, perm fs.FileMode) error
 
-	// mu is read-locked by Load and Save, so that Close unlocks the directory only after them.
+	// mu is read-locked while files are used, so that Close unlocks the directory only afterward.
 	mu   sync.RWMutex
 	lock *flock.Flock // nil after Close
+
+	// files is locked, by resource, to replace or delete a file.
+	files guard.KeyMutex
 
 	// lastDurable maps each resource whose latest Save has failed to the lower of its old and its new
 	// fence. A crash can leave either in the file, so only the lower one is certain to hold.
@@ -95,8 +109,8 @@ func openDiskStore(dir string, syncDir func(string) error) (*DiskStore, error) {
 	return &DiskStore{dir: dir, writeFile: osutil.WriteFile, lock: lock}, nil
 }
 
-// Close waits for running calls of Load and Save, and unlocks the directory. Later calls of those
-// return [fs.ErrClosed]. Close may be called more than once.
+// Close waits for running calls of Load and Save and for the present batch of Prune, and unlocks
+// the directory. Later calls return [fs.ErrClosed]. Close may be called more than once.
 //
 // Call it only after all guarded handlers have returned. Otherwise another process could open the
 // store, and run a newer holder's write at the same time as one of them.
@@ -112,12 +126,30 @@ func (s *DiskStore) Close() error {
 }
 
 // Load implements [Store]. It returns [ErrCorrupt] if the resource's file is damaged.
-func (s *DiskStore) Load(_ context.Context, resource string) (token.Token, error) {
+func (s *DiskStore) Load(_ context.Context, resource string) (fence token.Token, found bool, err error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.loadLocked(resource)
+	fence, err = s.loadLocked(resource)
+	if err != nil {
+		return 0, false, err
+	}
+	if fence.IsZero() {
+		// Read the floor second. Otherwise Prune could raise it and delete the fence between the
+		// two reads, and Load would return the old floor.
+		floor, err := s.loadLocked(floorResource)
+		return floor, false, err
+	}
+	s.markUsed(resource)
+	return fence, true, nil
 }
 
+// markUsed records the use of a fence where it outlasts a restart. It does not sync, and ignores
+// errors, because a fence that is pruned too early still rejects stale tokens through the floor.
+func (s *DiskStore) markUsed(resource string) {
+	_ = os.Chtimes(s.path(resource), time.Time{}, time.Now())
+}
+
+// loadLocked returns the fence of resource, or zero if it has none.
 func (s *DiskStore) loadLocked(resource string) (token.Token, error) {
 	if s.lock == nil {
 		return 0, fmt.Errorf("fence store %s: %w", s.dir, fs.ErrClosed)
@@ -126,13 +158,9 @@ func (s *DiskStore) loadLocked(resource string) (token.Token, error) {
 		return fence.(token.Token), nil
 	}
 	path := s.path(resource)
-	var data []byte
-	err := osutil.RetryIfBusy(func() (err error) {
-		data, err = os.ReadFile(path)
-		return err
-	})
+	data, err := readFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		// The resource is new, unless the whole store has been removed or unmounted.
+		// The resource is new or pruned, unless the whole store has been removed or unmounted.
 		_, err = os.Stat(s.lock.Path())
 		return 0, err
 	}
@@ -146,10 +174,28 @@ func (s *DiskStore) loadLocked(resource string) (token.Token, error) {
 	return fence, nil
 }
 
+func readFile(path string) (data []byte, err error) {
+	err = osutil.RetryIfBusy(func() (err error) {
+		data, err = os.ReadFile(path)
+		return err
+	})
+	return data, err
+}
+
 // Save implements [Store]. It blocks until the fence is durable, even if ctx is done.
-func (s *DiskStore) Save(_ context.Context, resource string, fence token.Token) error {
+func (s *DiskStore) Save(ctx context.Context, resource string, fence token.Token) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
+	unlock, err := s.files.Lock(context.WithoutCancel(ctx), resource)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	return s.saveLocked(resource, fence)
+}
+
+// saveLocked replaces the file of resource, which must be locked in s.files.
+func (s *DiskStore) saveLocked(resource string, fence token.Token) error {
 	previous, err := s.loadLocked(resource)
 	if err != nil {
 		return err
@@ -164,12 +210,16 @@ func (s *DiskStore) Save(_ context.Context, resource string, fence token.Token) 
 		return err
 	}
 	s.lastDurable.Delete(resource)
+	s.markUsed(resource)
 	return nil
 }
 
 // path returns the file of a resource. A name can be too long for a file system, or differ from
 // another only in case, so the file is named by its hash.
 func (s *DiskStore) path(resource string) string {
+	if resource == floorResource {
+		return filepath.Join(s.dir, floorFile)
+	}
 	hash := sha256.Sum256([]byte(resource))
 	return filepath.Join(s.dir, hex.EncodeToString(hash[:]))
 }
@@ -191,4 +241,11 @@ func decodeFence(resource string, data []byte) (fence token.Token, ok bool) {
 	}
 	fence = token.Token(number)
 	return fence, bytes.Equal(data, encodeFence(resource, fence))
+}
+
+// decodeResource returns the resource that a file names, without checking the file.
+func decodeResource(data []byte) string {
+	_, rest, _ := strings.Cut(string(data), "\nresource ")
+	end := strings.LastIndex(rest, "\ncrc32 ") // the name may contain newlines
+	return rest[:max(end, 0)]
 }

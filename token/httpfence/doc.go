@@ -2,7 +2,7 @@
 //
 // [Guard] is middleware for your service. [Transport] adds a lease's token to a
 // client's requests. A Guard keeps one number for each resource, its fence, in a [Store]. That
-// is usually a [DiskStore].
+// is usually a [DiskStore]. [Guard.PruneFences] deletes the fences that are no longer used.
 //
 // # Headers
 //

@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
@@ -131,4 +132,19 @@ func ExampleGuard_ResetFence() {
 	// reset: 200
 	// token 33 is stale: true
 	// token 35 is stale: false
+}
+
+// Delete unused fences once a day.
+func ExampleGuard_PruneFences() {
+	_ = func(ctx context.Context, guard *httpfence.Guard) {
+		for {
+			deleted, err := guard.PruneFences(ctx, 7*24*time.Hour)
+			log.Printf("pruned %d fences, error %v", deleted, err)
+			select {
+			case <-time.After(24 * time.Hour):
+			case <-ctx.Done():
+				return
+			}
+		}
+	}
 }

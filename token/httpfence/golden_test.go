@@ -23,7 +23,7 @@ func TestGolden_Protocol(t *testing.T) {
 	}
 	problem, err := json.Marshal(Problem{
 		Type: ProblemBase + "name", Title: "title", Status: 412, Detail: "detail",
-		Resource: "resource", Given: 1, Highest: 2,
+		Resource: "resource", Given: 1, Highest: 2, Pruned: true,
 	})
 	require.NoError(t, err)
 	fmt.Fprintf(&text, "%s\n", problem)
@@ -37,4 +37,12 @@ func TestGolden_DiskStore(t *testing.T) {
 	data, err := os.ReadFile(s.path(resource))
 	require.NoError(t, err)
 	testutil.Golden(t, "fence-v1.txt", filepath.Base(s.path(resource))+"\n"+string(data))
+}
+
+func TestGolden_Floor(t *testing.T) {
+	s := openDisk(t, t.TempDir())
+	require.NoError(t, s.raiseFloor(t.Context(), token.Max))
+	data, err := os.ReadFile(filepath.Join(s.dir, "floor"))
+	require.NoError(t, err)
+	testutil.Golden(t, "floor-v1.txt", string(data))
 }

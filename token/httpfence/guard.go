@@ -245,15 +245,9 @@ func (g *Guard) Accept(ctx context.Context, lease token.Lease) error {
 // accept checks w.Token and raises the fence. It returns a *token.StaleError or a
 // rejectedTokenError, or the result of unavailable. The resource must be locked.
 func (g *Guard) accept(ctx context.Context, w token.Write, check fenceCheck) error {
-	highest, err := g.Highest(ctx, w.Resource)
-	if err != nil {
+	saved, err := g.checkToken(ctx, w, check)
+	if err != nil || saved {
 		return err
-	}
-	if err := check(w, highest); err != nil {
-		return err
-	}
-	if w.Token == highest {
-		return nil
 	}
 	if err := g.verify(ctx, w); err != nil {
 		return err
@@ -262,6 +256,26 @@ func (g *Guard) accept(ctx context.Context, w token.Write, check fenceCheck) err
 		return unavailable(ctx, err)
 	}
 	return nil
+}
+
+// checkToken checks w.Token against the fence of its resource, or the floor if it has none. It
+// reports whether the token is already saved as the resource's fence.
+//
+// A token that equals the floor is not. If its holder wrote without a fence of its own, the next
+// pruning of another resource would make the token stale.
+func (g *Guard) checkToken(ctx context.Context, w token.Write, check fenceCheck) (saved bool, err error) {
+	highest, found, err := g.store.Load(ctx, w.Resource)
+	if err != nil {
+		return false, unavailable(ctx, err)
+	}
+	if err := check(w, highest); err != nil {
+		var stale *token.StaleError
+		if errors.As(err, &stale) {
+			stale.Pruned = !found
+		}
+		return false, err
+	}
+	return found && w.Token == highest, nil
 }
 
 // unavailable wraps err in ErrUnavailable, unless it reports only that the caller has canceled ctx.
@@ -338,12 +352,41 @@ func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
 	return nil
 }
 
-// Highest returns the highest token accepted for resource, or zero if there is
-// none. It does not wait for a running write. Store errors wrap [ErrUnavailable].
+// Highest returns the highest token accepted for resource. If the resource has no fence, it
+// returns the floor, which is zero until [Guard.PruneFences] raises it.
+// It does not wait for a running write. Store errors wrap [ErrUnavailable].
 func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
-	highest, err := g.store.Load(ctx, resource)
+	highest, _, err := g.store.Load(ctx, resource)
 	if err != nil {
 		return 0, unavailable(ctx, err)
 	}
 	return highest, nil
+}
+
+// PruneFences deletes the fences that have not been used for age, and returns their number, even
+// if it fails. Every check of a token uses a fence, and so does [Guard.Highest]. PruneFences blocks
+// until it has examined all fences or ctx is done. Requests continue meanwhile.
+//
+// The store keeps the highest deleted fence as its floor, which stands for the fence of every
+// resource that has none. A stale holder is therefore still rejected, whatever the clocks say. A
+// fence above [token.At] of the time age ago is kept, so that a token that is too high cannot
+// become the floor.
+//
+// The floor can also reject a lease that has been held for longer than age, on a resource that has
+// not been used for that long, or ever. [token.StaleError.Pruned] is then set. Choose an age well
+// above the longest such pause, including outages of this service.
+//
+// It returns [token.ErrInvalid] if age is not positive. Other errors wrap [context.Canceled] or
+// [ErrUnavailable], and the call can then be retried.
+func (g *Guard) PruneFences(ctx context.Context, age time.Duration) (int64, error) {
+	if age <= 0 {
+		return 0, fmt.Errorf("%w: age is %v, must be positive", token.ErrInvalid, age)
+	}
+	// No resource needs to be locked. If a request has passed its check and its fence is then
+	// deleted, it still saves any higher token, and later requests still wait for its handler.
+	deleted, err := g.store.Prune(ctx, time.Now().Add(-age))
+	if err != nil {
+		return deleted, unavailable(ctx, err)
+	}
+	return deleted, nil
 }

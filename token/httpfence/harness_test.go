@@ -233,9 +233,9 @@ func (f *faultyStore) count() (after bool, err error) {
 	return false, nil
 }
 
-func (f *faultyStore) Load(ctx context.Context, resource string) (token.Token, error) {
+func (f *faultyStore) Load(ctx context.Context, resource string) (token.Token, bool, error) {
 	if _, err := f.count(); err != nil {
-		return 0, err
+		return 0, false, err
 	}
 	return f.MemoryStore.Load(ctx, resource)
 }

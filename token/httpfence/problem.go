@@ -67,9 +67,10 @@ type Problem struct {
 	Detail string `json:"detail,omitempty"`
 	// Resource is the name returned by Config.Resource.
 	Resource string `json:"resource,omitempty"`
-	// Given and Highest are set for a stale token, as in token.StaleError.
+	// Given, Highest and Pruned are set for a stale token, as in token.StaleError.
 	Given   token.Token `json:"given,omitempty"`
 	Highest token.Token `json:"highest,omitempty"`
+	Pruned  bool        `json:"pruned,omitempty"`
 
 	kind kind
 }
@@ -87,6 +88,7 @@ func staleProblem(stale *token.StaleError) *Problem {
 	p.Resource = stale.Resource
 	p.Given = stale.Given
 	p.Highest = stale.Highest
+	p.Pruned = stale.Pruned
 	return p
 }
 
@@ -102,7 +104,7 @@ func (p *Problem) Error() string {
 // Unwrap returns the error that corresponds to the problem type.
 func (p *Problem) Unwrap() error {
 	if p.kind.name == kindStale.name {
-		return &token.StaleError{Resource: p.Resource, Given: p.Given, Highest: p.Highest}
+		return &token.StaleError{Resource: p.Resource, Given: p.Given, Highest: p.Highest, Pruned: p.Pruned}
 	}
 	return p.kind.err
 }

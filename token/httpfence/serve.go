@@ -177,11 +177,7 @@ func (x *exchange) serveShared(w http.ResponseWriter, r *http.Request, read toke
 		return problem
 	}
 	defer unlock()
-	highest, err := x.Highest(r.Context(), read.Resource)
-	if err != nil {
-		return x.reject(read, err)
-	}
-	if err := read.CheckFence(highest); err != nil {
+	if _, err := x.checkToken(r.Context(), read, token.Write.CheckFence); err != nil {
 		return x.reject(read, err)
 	}
 	x.run(r.Context(), r, read.Token, body)

@@ -20,7 +20,7 @@ import (
 
 func requireFence(t *testing.T, s Store, resource string, want token.Token) {
 	t.Helper()
-	got, err := s.Load(t.Context(), resource)
+	got, _, err := s.Load(t.Context(), resource)
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 }
@@ -67,7 +67,7 @@ func TestDiskStore_HasOneUser(t *testing.T) {
 	require.NoError(t, first.Close())
 	second := openDisk(t, dir)
 	require.ErrorIs(t, first.Save(t.Context(), "a", 5), fs.ErrClosed)
-	_, err = first.Load(t.Context(), "a")
+	_, _, err = first.Load(t.Context(), "a")
 	require.ErrorIs(t, err, fs.ErrClosed)
 	requireFence(t, second, "a", 0)
 }
@@ -99,7 +99,7 @@ func TestDiskStore_SurvivesKill(t *testing.T) {
 	require.NoError(t, err)
 	require.Error(t, child.Wait())
 	saved := token.Token(bytes.Count(lines, []byte("\n")))
-	fence, err := openDisk(t, dir).Load(t.Context(), "a")
+	fence, _, err := openDisk(t, dir).Load(t.Context(), "a")
 	require.NoError(t, err)
 	require.Contains(t, []token.Token{saved, saved + 1}, fence)
 }
@@ -156,7 +156,7 @@ func TestDiskStore_DetectsDamage(t *testing.T) {
 	}
 	for _, data := range damaged {
 		require.NoError(t, os.WriteFile(s.path("a"), data, osutil.PrivateFileMode))
-		_, err := s.Load(t.Context(), "a")
+		_, _, err := s.Load(t.Context(), "a")
 		require.ErrorIs(t, err, ErrCorrupt, "%q", data)
 	}
 	requireFence(t, s, "b", 0)

@@ -24,6 +24,6 @@ func TestDiskStore_RemovedDirectoryIsAnError(t *testing.T) {
 	s := openDisk(t, dir)
 	require.NoError(t, s.Save(t.Context(), "a", 5))
 	require.NoError(t, os.RemoveAll(dir))
-	_, err := s.Load(t.Context(), "a")
+	_, _, err := s.Load(t.Context(), "a")
 	require.ErrorIs(t, err, fs.ErrNotExist)
 }
