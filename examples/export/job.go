@@ -82,7 +82,7 @@ func (p page) idempotencyKey() token.IdempotencyKey {
 //   - The idempotency key prevents a retry or a later holder from repeating a write.
 type job struct {
 	db           *sql.DB
-	guard        *sqlfence.Guard
+	guard        *sqlfence.Guard[*sql.Tx]
 	beforeCommit func(page) // lets the demo stall the job
 }
 
@@ -90,7 +90,7 @@ type job struct {
 // run the job again.
 func (j *job) run(ctx context.Context, lease *coordinator.Lease) error {
 	// Fence out previous holders first, so that they cannot change what this run reads.
-	if err := j.guard.Accept(ctx, token.Write{Resource: resource, Token: lease.Token()}); err != nil {
+	if err := j.guard.Accept(ctx, lease); err != nil {
 		return err
 	}
 	var prev page
@@ -106,7 +106,7 @@ func (j *job) run(ctx context.Context, lease *coordinator.Lease) error {
 			return err
 		}
 		j.beforeCommit(p)
-		receipt, err := j.commit(ctx, lease.Token(), p)
+		receipt, err := j.commit(ctx, lease, p)
 		if err != nil {
 			return fmt.Errorf("commit page %d: %w", p.number, err)
 		}
@@ -129,16 +129,16 @@ func (j *job) nextPage(ctx context.Context, prev page) (page, error) {
 
 // commit writes a page. If the outcome is unknown, it retries with the same
 // idempotency key, and the guard either replays the result or performs the write.
-func (j *job) commit(ctx context.Context, tok token.Token, p page) (token.Receipt, error) {
+func (j *job) commit(ctx context.Context, lease *coordinator.Lease, p page) (token.Receipt, error) {
 	// Canceling a commit could leave its outcome unknown. It is safe to continue
 	// after the lease is lost, because the guard checks the token.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitTimeout)
 	defer cancel()
 
-	write := token.Write{Resource: resource, Token: tok, IdempotencyKey: p.idempotencyKey()}
+	once := token.WithIdempotencyKey(lease, p.idempotencyKey())
 	var errs error
 	for range commitAttempts {
-		receipt, err := j.guard.Do(ctx, write, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+		receipt, err := j.guard.Do(ctx, once, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			_, err := tx.ExecContext(ctx, `
 				INSERT INTO pages (number, orders, cents) VALUES (?, ?, ?)
 				ON CONFLICT (number) DO UPDATE

@@ -93,7 +93,7 @@ func (b *backend) lock(ctx context.Context, key, id, body string) error {
 
 	// The previous run's write may have passed its lock check and still be in progress. Unless
 	// the fence rises now, that write could replace the state after this run has read it.
-	if err := b.states.guard.Accept(ctx, token.Write{Resource: key, Token: lease.Token()}); err != nil {
+	if err := b.states.guard.Accept(ctx, lease); err != nil {
 		return err
 	}
 	_, err = lease.Detach(ctx, b.hold, coordinator.WithSecret(id))

@@ -17,7 +17,7 @@ const schema = `CREATE TABLE IF NOT EXISTS state (name TEXT PRIMARY KEY, body BL
 // states stores the states in a database, whose guard checks the token of each write.
 type states struct {
 	db    *sql.DB
-	guard *sqlfence.Guard
+	guard *sqlfence.Guard[*sql.Tx]
 }
 
 // openStates opens or creates a SQLite database, which the replicas on one host can share.
@@ -51,7 +51,7 @@ func (s *states) get(ctx context.Context, name string) (body []byte, _ error) {
 
 // put replaces a state, or returns token.ErrStale.
 func (s *states) put(ctx context.Context, name string, fence token.Token, body []byte) error {
-	w := token.Write{Resource: name, Token: fence}
+	w := token.Write{Resource: name, Token: fence} // a detached lock has no lease
 	_, err := s.guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 		_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO state (name, body) VALUES (?, ?)`, name, body)
 		return nil, err
