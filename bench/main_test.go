@@ -159,6 +159,31 @@ func TestBench_Clients(t *testing.T) {
 	require.Len(t, profiles, 3*driver.Members, "three clusters")
 }
 
+// TestBench_Fenced checks that each kind of protection runs on a real server.
+func TestBench_Fenced(t *testing.T) {
+	testutil.Integration(t)
+	if reason := (driver.Postgres{}).Missing(); reason != "" {
+		t.Skip("PostgreSQL: ", reason)
+	}
+	// The server may run as another user, who cannot enter the parent of t.TempDir.
+	dir := diskDir(t)
+	if filepath.IsAbs(dir) {
+		require.NoError(t, os.Chmod(filepath.Dir(dir), 0o711))
+	}
+	require.NoError(t, os.Chmod(dir, 0o711))
+	out := t.TempDir()
+	names := []string{"fenced-1-advisory", "fenced-1-lock-fence", "fenced-repeatable-held", "fenced-repeatable-concurrent"}
+	require.NoError(t, bench(t.Context(), []string{
+		"-peers", "clients", "-only", strings.Join(names, ","), "-rounds", "1", "-for", "1s", "-dir", dir, "-out", out,
+	}))
+	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
+	require.NoError(t, err)
+	for _, name := range names {
+		require.Regexp(t, name+`,commits/s,clients,[1-9]`, string(csv))
+	}
+	require.Regexp(t, `fenced-repeatable-held,failed transactions,clients,[1-9]`, string(csv))
+}
+
 // TestBench_Sharding checks that the limits and counters reach real members. It asserts only
 // what a loaded machine cannot change.
 func TestBench_Sharding(t *testing.T) {

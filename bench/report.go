@@ -126,6 +126,7 @@ func serial(system string, m suite.Metric) series { return series{"own-1", syste
 func rate(name, system string) series             { return series{name, system, suite.PairsPerSecond} }
 func latency(name string) series                  { return series{name, palisade, suite.AcquireP50} }
 func failover(name, system string) series         { return series{name, system, suite.ToNextGrant} }
+func commits(name string) series                  { return series{name, clients, suite.CommitsPerSecond} }
 
 // fullLoad is the number of leases that the capacity targets require.
 const fullLoad = 1_000_000
@@ -172,6 +173,11 @@ var targets = append([]target{
 	// The advice of "Choosing Groups and Replicas" in docs/operations.md
 	{text: "hold-16: throughput, default / 1 group", value: rate("hold-16", palisade), by: rate("hold-16", "groups-1"), limit: 0.9, atLeast: true},
 	{text: "hold-256: throughput, default / 1 group", value: rate("hold-256", palisade), by: rate("hold-256", "groups-1"), limit: 0.9, atLeast: true},
+
+	// Fenced writes
+	{text: "fenced-1: commits, Fence with a held lease / no fence", value: commits("fenced-1-held"), by: commits("fenced-1-none"), limit: 0.7, atLeast: true},
+	{text: "fenced-committed: commits, DoConcurrent / no fence", value: commits("fenced-committed-concurrent"), by: commits("fenced-committed-none"), limit: 0.85, atLeast: true},
+	{text: "fenced-repeatable: commits, DoConcurrent / no fence", value: commits("fenced-repeatable-concurrent"), by: commits("fenced-repeatable-none"), limit: 0.85, atLeast: true},
 
 	// ReleaseAsync
 	{text: "throughput: async-1 / own-1", value: rate("async-1", palisade), by: rate("own-1", palisade), limit: 1.5, atLeast: true},

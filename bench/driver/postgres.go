@@ -155,10 +155,14 @@ const (
 // postgresLocker implements loadgen.Locker with a dedicated connection.
 type postgresLocker struct{ conn *pgx.Conn }
 
+func postgresURL(address string) string {
+	return "postgres://" + postgresUser + "@" + address + "/postgres?sslmode=disable"
+}
+
 // dialPostgres connects to the server at address. It ignores the TTL, because advisory
 // locks last as long as the connection.
 func dialPostgres(ctx context.Context, address string, _ time.Duration) (loadgen.Locker, error) {
-	conn, err := pgx.Connect(ctx, "postgres://"+postgresUser+"@"+address+"/postgres?sslmode=disable")
+	conn, err := pgx.Connect(ctx, postgresURL(address))
 	if err != nil {
 		return nil, err
 	}

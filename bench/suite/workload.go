@@ -109,7 +109,7 @@ func All() []Workload {
 		delayed(onEveryMember, 1), delayed(onEveryMember, delayGroups),
 		idle(0), idle(32),
 		leases(), listPages(), spares(),
-	}, holderWorkloads(), memoryWorkloads(), noisyWorkloads())
+	}, fencedWorkloads(), holderWorkloads(), memoryWorkloads(), noisyWorkloads())
 }
 
 // Select returns the workloads in a comma-separated list, or all workloads if the
@@ -220,6 +220,7 @@ var Metrics = []Metric{
 	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient, Memory, CPUByClients, MemoryByClients, GrowthByClients,
 	Syncs, Allocation, PeakRate, MinimumHolds, Connections, MemoryFull, MemoryBefore, PeakMemory,
 	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,
+	CommitsPerSecond, WriteP50, WriteP99, FailedTransactions,
 	LeasesLost, NewClient, FloodCompleted, FloodFailed,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99,
 }
