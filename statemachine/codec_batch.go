@@ -129,7 +129,9 @@ func (e *encoder) command(c Command) error {
 // WithRaiseCounter returns a copy of an encoded batch with its RaiseCounter set to counter. The
 // batch must not have one yet, and counter must not be zero. It does not decode the batch.
 func WithRaiseCounter(batch []byte, counter uint64) []byte {
-	e := newEncoder(slices.Clip(batch))
+	const maxCounterBytes = 9 // a type byte and a uint64
+	extended := make([]byte, 0, len(batch)+maxCounterBytes)
+	e := newEncoder(append(extended, batch...))
 	e.encode(counter)
 	return e.buf.Bytes()
 }

@@ -92,7 +92,7 @@
 // Because a waiter's token is known in advance, a process can hand a key to its
 // own next waiter before the release commits; see [Queued].
 //
-// Tickets are not consecutive. Members sometimes skip ahead with Batch.RaiseCounter, so that a
+// Tickets are not consecutive. Members skip ahead to the clock with Batch.RaiseCounter, so that a
 // group that has lost its state does not repeat tokens.
 //
 // # Catalog

@@ -14,7 +14,7 @@ var today = time.Date(2030, time.June, 1, 0, 0, 0, 0, time.UTC)
 
 func TestTokenAt(t *testing.T) {
 	require.Equal(t, TokenReading(1e6), TokenAt(time.Date(2026, time.January, 1, 0, 0, 1, 0, time.UTC)))
-	require.Zero(t, TokenAt(TokenOrigin.Add(-time.Second)))
+	require.Zero(t, TokenAt(time.Date(2025, time.December, 31, 23, 59, 59, 0, time.UTC)))
 	require.Zero(t, TokenAt(time.Time{}))
 	require.False(t, TokenAt(today.AddDate(9000, 0, 0)).plausible())
 }
@@ -48,15 +48,20 @@ func TestPeerClocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		wrong := today.AddDate(50, 0, 0)
 		clocks := NewPeerClocks(func() time.Time { return wrong })
-		clocks.Observe(2, [16]byte{1}, TokenAt(today))
-		clocks.Observe(3, [16]byte{1}, TokenAt(today))
-		clocks.Observe(3, [16]byte{1}, TokenAt(today))
-		require.EqualValues(t, 2, clocks.Starts())
-		clocks.Observe(3, [16]byte{2}, TokenAt(today))
-		require.EqualValues(t, 3, clocks.Starts())
+		clocks.Observe(2, TokenAt(today))
+		clocks.Observe(3, TokenAt(today))
 
 		time.Sleep(time.Hour)
 		require.Equal(t, TokenAt(today.Add(time.Hour)), clocks.Now(func(statemachine.NodeID) bool { return true }))
 		require.Equal(t, TokenAt(wrong), clocks.Now(func(statemachine.NodeID) bool { return false }))
 	})
+}
+
+// Members call Now for every batch.
+func TestPeerClocks_NowDoesNotAllocate(t *testing.T) {
+	clocks := NewPeerClocks(func() time.Time { return today })
+	clocks.Observe(2, TokenAt(today))
+	clocks.Observe(3, TokenAt(today))
+	all := func(statemachine.NodeID) bool { return true }
+	require.Zero(t, testing.AllocsPerRun(100, func() { clocks.Now(all) }))
 }

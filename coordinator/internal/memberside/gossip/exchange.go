@@ -275,7 +275,7 @@ func (g *Gate) handleResponse(p *peer, address string, m message) error {
 		}
 		return err
 	}
-	g.cfg.Clocks.Observe(p.node, m.Start.BootID, m.Clock)
+	g.cfg.Clocks.Observe(p.node, m.Clock)
 	g.mu.Lock()
 	if p.dialError != m.DialError {
 		p.dialError = m.DialError

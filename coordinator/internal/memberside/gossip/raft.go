@@ -43,7 +43,7 @@ func (g *Gate) admit(peer transport.Identity, data []byte) (admission.Introducti
 	if rejected := g.checkStart(admission.Candidate{Node: node, Introduction: in}); rejected != nil {
 		return in, rejected
 	}
-	g.cfg.Clocks.Observe(node, in.BootID, in.Clock)
+	g.cfg.Clocks.Observe(node, in.Clock)
 	return in, nil
 }
 

@@ -106,12 +106,9 @@ func (g *Gate) observeRequest(node catalog.NodeID, stream *transport.Stream, the
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p := g.peers[node]
-	previous, known := g.applicants[node]
+	previous := g.applicants[node]
 	g.applicants[node] = applicant{report: theirs, stream: stream}
 	if p == nil {
-		if !known {
-			g.cfg.Clocks.AddStart() // it may come from a cluster that has yielded to this one
-		}
 		if !reflect.DeepEqual(previous.report, theirs) {
 			g.cfg.OnChange()
 		}

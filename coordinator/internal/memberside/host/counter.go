@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -24,66 +23,35 @@ const (
 
 var errNoLeader = fmt.Errorf("%w: no leader is known", raftnode.ErrNotReady)
 
-// counterRaiser keeps a group from repeating tokens after it has lost acknowledged state; see
-// clock.TokenAt. It is safe for concurrent use.
+// counterRaiser makes the token counters follow the clock; see clock.TokenAt. It is safe for
+// concurrent use.
 //
-// A member cannot tell whether state was lost, so it raises the counter after each event that can
-// bring in an older state:
-//
-//   - It has started. Its store may be empty or a copy.
-//   - The group has a new term. The leader may have been elected by such members.
-//   - A peer has started. Suppose that leader A is paused, and B and C grant a key. B then restarts
-//     from a copy, and A resumes. A commits entries with B in its old term, without an election.
-//     A peer also starts when it has left a second cluster for this one, whose tokens may be lower.
-//
-// After such an event, the member sets RaiseCounter in every batch that it proposes, until one of
-// them has been applied. The raise shares a log entry with the batch, so no grant can precede it,
-// and no request waits for it. A separate entry could be dropped on its
-// way to the leader while the batch after it arrives.
+// It sets RaiseCounter in every batch that the member proposes for a session. Only such a batch can
+// take a token, so an idle group needs no raise and writes nothing. The raise shares a log entry with
+// the batch, so no request can precede it or has to wait for it. A separate entry could be dropped
+// on its way to the leader while the batch after it arrives.
 type counterRaiser struct {
 	log    *slog.Logger
 	id     *datadir.Identity
 	raft   *raftHandle
 	clocks *clock.PeerClocks
-
-	raised [catalog.MaxGroups]atomic.Pointer[raisePeriod] // indexed by group - 1; nil until the first raise
 }
 
-// raisePeriod identifies the time between two events that require a raise.
-type raisePeriod struct {
-	term       uint64
-	peerStarts uint64
-}
-
-// propose is like raftnode.Node.Propose, but also raises the counter if that is due. The node must
-// have a catalog that contains the group.
+// propose is like raftnode.Node.Propose, but also raises the counter to the members' median clock.
 func (cr *counterRaiser) propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error)) {
 	node := cr.raft.node()
-	raised := &cr.raised[group-1]
-	leader := node.Leader(group)
-	period := raisePeriod{term: leader.Term, peerStarts: cr.clocks.Starts()}
-	if last := raised.Load(); last != nil && *last == period {
-		node.Propose(group, batch, timeout, done)
-		return
-	}
-	now := cr.now(cr.id.State().Catalog)
-	if now == 0 { // no clock has been set; try again with the next batch
-		node.Propose(group, batch, timeout, done)
-		return
-	}
-	if leader.Leader == 0 {
-		// This node may not have heard from any peer yet, so that now is only its own clock. Raft
-		// would most likely drop the proposal anyway.
+	// Suppose that a member starts with a clock that is years ahead, and has not heard from a peer
+	// yet. The median is then its own clock. If it found a leader just after reading that, the raise
+	// would commit, and could never be undone. Peers exchange their clocks before any Raft message,
+	// so a member that already knows a leader also knows the clock of another voter, if there is one.
+	if node.Leader(group).Leader == 0 {
 		done(errNoLeader)
 		return
 	}
-	node.Propose(group, statemachine.WithRaiseCounter(batch, uint64(now)), timeout, func(err error) {
-		if err == nil {
-			applied := period // a copy, so that the common path does not allocate
-			raised.Store(&applied)
-		}
-		done(err)
-	})
+	if now := cr.now(cr.id.State().Catalog); now != 0 { // zero if no clock has been set
+		batch = statemachine.WithRaiseCounter(batch, uint64(now))
+	}
+	node.Propose(group, batch, timeout, done)
 }
 
 // raise makes one attempt to commit an administrator's request. A refusal is a *catalog.Error.

@@ -1,7 +1,6 @@
 package host
 
 import (
-	"context"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -30,21 +29,20 @@ func (cl *cluster) setClocks(skew map[nodeID]time.Duration) {
 }
 
 // proposeOnce makes one attempt to commit a batch through a node.
-func (cl *cluster) proposeOnce(via nodeID, group statemachine.GroupID) error {
+func (cl *cluster) proposeOnce(via nodeID) error {
 	batch := protocol.OpenBatch(protocol.MemberSession(statemachine.Owner{1}, via))
 	done := make(chan error, 1)
-	cl.nodes[via].in().Propose(group, batch, election, func(err error) { done <- err })
+	cl.nodes[via].in().Propose(1, batch, election, func(err error) { done <- err })
 	return <-done
 }
 
 // proposeBatch commits a batch through a node, and returns the counter of the group afterwards.
 func (cl *cluster) proposeBatch(via nodeID) uint64 {
-	cl.waitFor(func() bool { return cl.proposeOnce(via, 1) == nil })
+	cl.waitFor(func() bool { return cl.proposeOnce(via) == nil })
 	return cl.nodes[via].Status(1).Meta.Counter
 }
 
-// requireRaise asserts that the next batch through a node raises the counter to the true time, and
-// that a later one does not.
+// requireRaise asserts that the next batch through a node raises the counter to the true time.
 func (cl *cluster) requireRaise(via nodeID) {
 	cl.t.Helper()
 	time.Sleep(election)
@@ -54,37 +52,44 @@ func (cl *cluster) requireRaise(via nodeID) {
 	const rounding = 1
 	require.GreaterOrEqual(cl.t, counter, before-rounding)
 	require.LessOrEqual(cl.t, counter, trueReading())
-	time.Sleep(election)
-	require.Equal(cl.t, counter, cl.proposeBatch(via), "the counter follows the clock")
 }
 
-func TestCounter_Raised(t *testing.T) {
+// One clock of three jumps while its member runs. That has no effect, even if a peer is down.
+func TestCounter_FollowsMedianClock(t *testing.T) {
+	const year = 365 * 24 * time.Hour
 	withCluster(t, func(t *testing.T, cl *cluster) {
-		cl.setClocks(map[nodeID]time.Duration{1: clockOffset})
+		var jump atomic.Int64
+		cl.configure = func(cfg *Config) {
+			cfg.Env.TokenClock = func() time.Time { return time.Now().Add(clockOffset) }
+			if cfg.Node == 1 {
+				cfg.Env.TokenClock = func() time.Time { return time.Now().Add(clockOffset + time.Duration(jump.Load())) }
+			}
+		}
+		jumpBothWays := func() {
+			for _, by := range []time.Duration{year, -year} {
+				jump.Store(int64(by))
+				cl.requireRaise(1)
+				time.Sleep(2 * exchangeInterval) // until node 2 knows the wrong time
+				cl.requireRaise(2)
+			}
+		}
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
-		t.Log("after a start, to the median")
-		cl.requireRaise(1)
+		jumpBothWays()
+		cl.stop(3)
+		jumpBothWays()
+	})
+}
 
-		t.Log("after an election")
-		before := cl.nodes[1].Status(1).LeaderInfo
-		ctx, cancel := context.WithTimeout(t.Context(), 10*election)
-		defer cancel()
-		cl.network.Isolate(address(before.Leader))
-		other := before.Leader%3 + 1
-		require.NoError(t, cl.nodes[other].in().syncCatalog(ctx))
-		cl.network.HealAll()
+func TestCounter_IdleGroupWritesNothing(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.setClocks(nil)
+		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
 		cl.requireRaise(1)
-
-		t.Log("after the start of a peer")
-		follower := nodeID(2)
-		if cl.nodes[1].Status(1).Leader == 2 {
-			follower = 3
-		}
-		cl.stop(follower)
-		cl.start(follower)
-		cl.waitReady(follower)
+		before := cl.nodes[1].Status(1).Meta
+		time.Sleep(3 * exchangeInterval)
+		require.Equal(t, before, cl.nodes[1].Status(1).Meta)
 		cl.requireRaise(1)
 	})
 }
@@ -100,38 +105,18 @@ func TestCounter_WrongClockRestartsWhilePeerIsDown(t *testing.T) {
 	})
 }
 
-// A raise is due until the group itself has applied one.
-func TestCounter_RaiseStaysDue(t *testing.T) {
+func TestCounter_ClockIsSetAfterStart(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		var offset atomic.Int64
 		cl.peers = []nodeID{1}
 		cl.configure = func(cfg *Config) {
-			cfg.Bootstrap.Groups = 2
 			cfg.Env.TokenClock = func() time.Time { return time.Now().Add(time.Duration(offset.Load())) }
 		}
 		cl.start(1)
 		time.Sleep(3 * election)
 		require.Zero(t, cl.proposeBatch(1), "the clock is not set")
 		offset.Store(int64(clockOffset))
-		require.NoError(t, cl.proposeOnce(1, 2))
 		cl.requireRaise(1)
-	})
-}
-
-func TestCounter_RaisedAfterFailedProposal(t *testing.T) {
-	withCluster(t, func(t *testing.T, cl *cluster) {
-		cl.setClocks(nil)
-		cl.start(1, 2, 3)
-		cl.waitReady(1, 2, 3)
-		time.Sleep(election)
-		before := cl.nodes[1].Status(1).LeaderInfo
-		follower := before.Leader%3 + 1
-		cl.network.Partition(address(follower), address(before.Leader))
-		require.Error(t, cl.proposeOnce(follower, 1))
-		cl.network.HealAll()
-		cl.waitReady(follower)
-		cl.requireRaise(follower)
-		require.Equal(t, before, cl.nodes[1].Status(1).LeaderInfo, "an election would cause a raise anyway")
 	})
 }
 

@@ -25,7 +25,7 @@
 //	riskMonitor    checks whether the cluster could recover, and logs warnings
 //	publisher      passes that report to the peers, and the catalog to the router and clients
 //	replicas       serves proposals and queries
-//	counterRaiser  keeps tokens rising after a loss of state
+//	counterRaiser  makes the token counters follow the clock
 //	administrator  serves membership requests, and advances the catalog
 //	reconciler     moves the Raft membership of one group towards the catalog
 //	leaderMover    gives away leaderships

@@ -13,7 +13,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
-	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/token"
@@ -25,14 +24,26 @@ import (
 const (
 	year        = 365 * 24 * time.Hour
 	maxWallSkew = time.Second
+	// exchangeTime is the time within which healthy members learn each other's clocks.
+	exchangeTime = 15 * time.Second
 	// conflictMessage is part of the record that a replica logs when it finds a conflict.
 	conflictMessage = "log conflicts with committed entries"
 )
 
+// tokenIn returns the token that the true time reaches after d.
+func tokenIn(d time.Duration) token.Token {
+	return token.At(time.Now().Add(testcluster.TokenClockOffset + d))
+}
+
 // jumpWallClock must have no effect but on the size of tokens.
 func (r *run) jumpWallClock(n *node) effect {
-	if r.Ephemeral && r.avoids(lossWithCounterAhead) && (!r.singleFault || r.size == 1) {
-		return skipped
+	if r.Ephemeral && r.avoids(lossWithCounterAhead) {
+		if !r.singleFault || r.size == 1 {
+			return skipped
+		}
+		// Another clock may have jumped in the last round. Until the members have learned that it is
+		// right again, they would see two wrong clocks.
+		time.Sleep(exchangeTime)
 	}
 	jump := history.Pick(r.rng, -50*year, -year, -time.Hour, time.Minute, year, 200*year)
 	r.logf("  by %v", jump)
@@ -43,7 +54,7 @@ func (r *run) jumpWallClock(n *node) effect {
 // raiseTokens must have no effect but on the size of tokens.
 func (r *run) raiseTokens(n *node) effect {
 	ahead := r.upTo(time.Minute)
-	above := token.Token(clock.TokenAt(time.Now().Add(testcluster.TokenClockOffset + ahead)))
+	above := tokenIn(ahead)
 	r.eventually("raise the tokens", func(ctx context.Context) error {
 		return admin.RaiseTokens(ctx, r.admin.process.Coordinator, above, admin.RaiseOptions{})
 	})
@@ -84,14 +95,16 @@ func (r *run) loseData() {
 }
 
 // clockIsAhead reports whether the true time has passed the counters of all groups. It first lets
-// the members exchange their clocks, which may have jumped in the last round.
+// the members exchange their clocks, which may have jumped in the last round. It also checks
+// that no token is behind the clock.
 func (r *run) clockIsAhead() bool {
-	const exchangeTime = 15 * time.Second
 	time.Sleep(exchangeTime)
 	for _, tag := range history.KeyPerGroup("free", r.members[0].process.Controls.Groups()) {
+		lowest := tokenIn(-maxWallSkew)
 		lease := r.acquire(r.admin.process, tag+"counter"+r.admin.process.Name)
+		require.Greater(r.t, lease.Token(), lowest, "the token is behind the clock")
 		require.NoError(r.t, lease.Release(r.ctx))
-		if lease.Token() > token.Token(clock.TokenAt(time.Now().Add(testcluster.TokenClockOffset+2*maxWallSkew))) {
+		if lease.Token() > tokenIn(2*maxWallSkew) {
 			return false
 		}
 	}

@@ -673,3 +673,23 @@ func TestRecovery_SparesExplainOutage(t *testing.T) {
 		require.Regexp(t, "no process has the data.*no answer from "+silent.Address(), client.Status().Outage)
 	})
 }
+
+// A database may be restored under another cluster than the one whose tokens are in its fences.
+func TestTokens_OlderClusterPassesNewerOne(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		staging := harness.New(t, 3).Node(1)
+		time.Sleep(10 * time.Second) // until the leaders have settled
+		harness.Release(t, staging.Acquire(t, "key"))
+
+		production := harness.New(t, 3).Node(1)
+		time.Sleep(time.Second)
+		dumped := production.Acquire(t, "key")
+		harness.Release(t, dumped)
+
+		time.Sleep(10 * time.Second)
+		lease := staging.Acquire(t, "key")
+		require.Greater(t, lease.Token(), dumped.Token())
+		harness.Release(t, lease)
+	})
+}

@@ -119,7 +119,7 @@ func (n *Node) Now() clock.Instant {
 // wall implements hooks.Env.Wall.
 func (n *Node) wall() time.Time { return time.Now().Add(n.WallSkew + n.Faults().WallJump) }
 
-// TokenClockOffset takes the clock of a bubble, which starts in 2000, past clock.TokenOrigin.
+// TokenClockOffset takes the clock of a bubble, which starts in 2000, past the origin of token.At.
 const TokenClockOffset = 30 * 365 * 24 * time.Hour
 
 // tokenClock implements hooks.Env.TokenClock.
