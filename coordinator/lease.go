@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"slices"
 	"time"
+	"weak"
 
 	"github.com/palisade-go/palisade/token"
 )
@@ -62,7 +63,20 @@ func (l *Lease) init(s *leaseState) {
 	// With a request ID, another Lease may share s, so an unreachable Lease does not
 	// imply a leak.
 	if s.c.events.logs != nil && !s.hasID {
-		l.leakCheck = runtime.AddCleanup(l, (*leaseState).reportLeak, s)
+		l.leakCheck = runtime.AddCleanup(l, checkLeak, weak.Make(s))
+	}
+}
+
+// checkLeak is the cleanup of a Lease that was not released.
+//
+// The runtime keeps a cleanup's argument in memory until the cleanup has run, and the state refers to
+// the whole Coordinator. With a strong pointer, a closed Coordinator and its replicas would outlast
+// further collections, or stay for ever if they refer to the Lease, as the values of the caller's
+// context can. A running Coordinator keeps the state of each lease that needs a release, so the weak
+// pointer misses no leak.
+func checkLeak(state weak.Pointer[leaseState]) {
+	if s := state.Value(); s != nil {
+		s.reportLeak()
 	}
 }
 

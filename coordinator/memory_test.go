@@ -2,6 +2,7 @@ package coordinator_test
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"runtime"
@@ -9,6 +10,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/require"
 
@@ -134,4 +136,24 @@ func TestMemory_BytesPerLease(t *testing.T) {
 	require.Less(t, perLease, int64(820))
 	runtime.KeepAlive(keys)
 	runtime.KeepAlive(leases)
+}
+
+// The check for leaked leases must not keep a closed Coordinator in memory.
+func TestMemory_UnreleasedLeaseDoesNotRetainCoordinator(t *testing.T) {
+	type job struct{ lease *coordinator.Lease }
+	type jobKey struct{}
+	var closed weak.Pointer[coordinator.Coordinator]
+	synctest.Test(t, func(t *testing.T) {
+		c, err := member.Open(t.Context(), member.Config{Dir: t.TempDir(), Size: 1, Groups: 1})
+		require.NoError(t, err)
+		// The request's context refers to the lease, so the result does not depend on when cleanups run.
+		j := new(job)
+		j.lease, err = c.Acquire(context.WithValue(t.Context(), jobKey{}, j), "key")
+		require.NoError(t, err)
+		require.NoError(t, c.Close())
+		closed = weak.Make(c)
+	})
+	runtime.GC()
+	runtime.GC() // frees the contents of each sync.Pool
+	require.True(t, closed.Value() == nil, "the Coordinator is still reachable")
 }
