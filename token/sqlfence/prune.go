@@ -44,8 +44,9 @@ func bucketOf(resource string) int64 {
 //
 // A stale holder is still rejected afterwards, whatever the clocks say, because a resource without
 // a fence rejects tokens below those that were pruned. That can also reject a lease that is still
-// held, if it has gone for age without a committed write or [Guard.Accept]. So choose an age well
-// above that time, such as a week. An age below one millisecond returns [token.ErrInvalid].
+// held, if it has gone for age without a committed write or [Guard.Accept], including the time
+// that it waited for its key. So choose an age well above that time, such as a week.
+// An age below one millisecond returns [token.ErrInvalid].
 //
 // A fence is kept if its token is above [token.At] for the time age ago, so that a token that was
 // never issued cannot block new keys. Fences that are locked are left for the next call, and so is
