@@ -10,7 +10,8 @@
 // The suite compares the guard with a sequential model of the rules in package
 // token. It covers token comparison, input validation, idempotency keys, shared
 // reads, failed writes and restarts, using scripted and random calls. Concurrent
-// histories are checked for linearizability with Porcupine.
+// histories are checked for linearizability with Porcupine. Hooks in [Options] add
+// tests of pruning and of overlapping transactions.
 //
 // A failure prints the recent calls and the seed. The seed reproduces the calls,
 // but not the scheduling of concurrent ones.
@@ -82,6 +83,22 @@ type Options struct {
 	// Reopen simulates a restart by closing g and opening the same data. It is never
 	// called concurrently with a method of g. If nil, the restart tests are skipped.
 	Reopen func(t *testing.T, g Guard) Guard
+	// Prune prunes as many fences as g allows, however recently they were used, and keeps the
+	// receipts. A pruned resource then has a floor as its fence, which it may share with others. The
+	// suite uses tokens that [token.At] dates to the start of 2026, and [token.Max], which must not
+	// become a floor. Prune is called on the test's goroutine, sometimes while writes run. If nil, the
+	// pruning tests are skipped.
+	Prune func(t *testing.T, g Guard)
+	// Transact calls fn in a transaction of the given form that is fenced by w, and commits unless fn
+	// fails. It must retry conflicts until ctx is done, and may call fn again to do so. It treats stale
+	// tokens and idempotency keys as Guard.Append does, but the receipt's Value is ignored. It must be
+	// safe for concurrent use. If nil, the transaction tests are skipped.
+	//
+	// A transaction that takes a minute fails the test as deadlocked or starved.
+	Transact func(ctx context.Context, g Guard, form Form, w token.Write, fn func(Tx) error) (token.Receipt, error)
+	// SingleWriter indicates that the store runs one transaction at a time, in no particular order,
+	// as SQLite does. It skips the tests of overlap and starvation.
+	SingleWriter bool
 
 	// Steps is the number of calls per random test; the concurrent test makes about
 	// half as many. It must be at least MinSteps. Zero means DefaultSteps.
@@ -100,6 +117,9 @@ func testCases(opts Options) []testCase {
 	keys := !opts.NoIdempotencyKeys
 	rollback := !opts.KeepsFenceOfFailedWrite
 	durable := opts.Reopen != nil
+	prunes := opts.Prune != nil
+	transactions := opts.Transact != nil
+	overlap := transactions && !opts.SingleWriter
 	return []testCase{
 		{"InitialState", testInitialState, true},
 		{"LowerToken", testLowerToken, true},
@@ -140,6 +160,18 @@ func testCases(opts Options) []testCase {
 		{"ConcurrentStrict", testConcurrentStrict, true},
 		{"ConcurrentSameKey", testConcurrentSameKey, keys},
 		{"ConcurrentCalls", testConcurrentCalls, true},
+		{"PruneKeepsFloor", testPruneKeepsFloor, prunes},
+		{"ReopenKeepsFloor", testReopenKeepsFloor, prunes && durable},
+		{"ReplayKeepsFloor", testReplayKeepsFloor, prunes && keys},
+		{"PruneSharedFloor", testPruneSharedFloor, prunes},
+		{"PruneKeepsHighFences", testPruneKeepsHighFences, prunes},
+		{"ConcurrentPrune", testConcurrentPrune, prunes},
+		{"TransactionsOverlap", testTransactionsOverlap, overlap},
+		{"NestedTransactions", testNestedTransactions, overlap},
+		{"Takeover", testTakeover, transactions},
+		{"TakeoverAfterPrune", testTakeoverAfterPrune, transactions && prunes},
+		{"SuccessorIsNotStarved", testSuccessorIsNotStarved, overlap},
+		{"TransactionsWithSameKey", testTransactionsWithSameKey, transactions && keys},
 	}
 }
 

@@ -2,6 +2,7 @@ package fencetest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -12,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -23,7 +25,10 @@ import (
 
 var SeedFlag = flag.Uint64("fencetest.seed", 0, "random seed; 0 picks a new one")
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	testutil.PrepareBubbles()
+	goleak.VerifyTestMain(m)
+}
 
 var errWrite = errors.New("injected failure")
 
@@ -40,6 +45,13 @@ const (
 	losesFences       bug = "loses fences on restart"
 	racyCheck         bug = "unlocks between check and write"
 	racyLookup        bug = "unlocks between key lookup and check"
+	forgetsFloor      bug = "pruning forgets its floor"
+	lowersFloor       bug = "floor is the lowest pruned fence"
+	raiseIgnoresFloor bug = "new fence can be below the floor"
+	prunesHighFences  bug = "prunes a token that was never issued"
+	shareLocksFirst   bug = "transaction begins with a share lock"
+	checksOnlyAtBegin bug = "transaction commits without a check"
+	neverOverlaps     bug = "concurrent transactions take turns"
 )
 
 // fakeGuard is an in-memory guard with an optional bug.
@@ -51,6 +63,9 @@ type fakeGuard struct {
 	fences   map[string]token.Token
 	lists    map[string][]string
 	receipts map[[2]string]token.Receipt
+
+	floor            token.Token
+	openTransactions int
 }
 
 func newFakeGuard(b bug) *fakeGuard {
@@ -66,9 +81,31 @@ func newFakeGuard(b bug) *fakeGuard {
 func reopenFake(_ *testing.T, g Guard) Guard {
 	if f := g.(*fakeGuard); f.bug == losesFences {
 		clear(f.fences)
+		f.floor = 0
 	}
 	return g
 }
+
+func pruneFake(_ *testing.T, guard Guard) {
+	g := guard.(*fakeGuard)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for resource, fence := range g.fences {
+		if fence == token.Max && g.bug != prunesHighFences {
+			continue
+		}
+		delete(g.fences, resource)
+		switch g.bug {
+		case forgetsFloor:
+		case lowersFloor:
+			g.floor = min(cmp.Or(g.floor, fence), fence)
+		default:
+			g.floor = max(g.floor, fence)
+		}
+	}
+}
+
+func (g *fakeGuard) fence(resource string) token.Token { return cmp.Or(g.fences[resource], g.floor) }
 
 func (g *fakeGuard) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
 	return g.do(ctx, appendAny, w, entry)
@@ -103,7 +140,7 @@ func (g *fakeGuard) ReadEntries(ctx context.Context, resource string, t token.To
 func (g *fakeGuard) Highest(_ context.Context, resource string) (token.Token, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.fences[resource], nil
+	return g.fence(resource), nil
 }
 
 func (g *fakeGuard) Entries(_ context.Context, resource string) ([]string, error) {
@@ -121,7 +158,13 @@ func (g *fakeGuard) do(ctx context.Context, m method, w token.Write, entry strin
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	raise := func() { g.fences[w.Resource] = max(g.fences[w.Resource], w.Token) }
+	raise := func() {
+		fence := g.fence(w.Resource)
+		if g.bug == raiseIgnoresFloor {
+			fence = g.fences[w.Resource]
+		}
+		g.fences[w.Resource] = max(fence, w.Token)
+	}
 
 	key := [2]string{w.Resource, string(w.IdempotencyKey)}
 	if g.bug == joinsNames {
@@ -162,7 +205,7 @@ func (g *fakeGuard) do(ctx context.Context, m method, w token.Write, entry strin
 }
 
 func (g *fakeGuard) check(m method, w token.Write) error {
-	fence := g.fences[w.Resource]
+	fence := g.fence(w.Resource)
 	switch {
 	case g.bug == compares32Bits && uint32(w.Token) > uint32(fence):
 		return nil
@@ -190,6 +233,9 @@ func (g *fakeGuard) yieldIf(b bug) {
 func TestRun_PassesCorrectGuards(t *testing.T) {
 	opts := Options{Seed: *SeedFlag, Steps: testutil.ByTier(DefaultSteps, DefaultSteps, StepsForAll), Reopen: reopenFake}
 	t.Run("with rollback", func(t *testing.T) {
+		opts := opts
+		opts.Prune = pruneFake
+		opts.Transact = transactFake
 		Run(t, opts, func(*testing.T) Guard { return newFakeGuard("") })
 	})
 	opts.KeepsFenceOfFailedWrite = true
@@ -199,7 +245,7 @@ func TestRun_PassesCorrectGuards(t *testing.T) {
 }
 
 func TestRun_DetectsBrokenGuards(t *testing.T) {
-	opts := Options{Seed: max(1, *SeedFlag), Steps: DefaultSteps, Reopen: reopenFake}
+	opts := Options{Seed: max(1, *SeedFlag), Steps: DefaultSteps, Reopen: reopenFake, Prune: pruneFake, Transact: transactFake}
 	cases := make(map[string]testCase)
 	for _, tc := range testCases(opts) {
 		cases[tc.name] = tc
@@ -212,22 +258,31 @@ func TestRun_DetectsBrokenGuards(t *testing.T) {
 		checksTokenFirst:  {"Replay", "Interleavings"},
 		replayKeepsFence:  {"ReplayRaisesFence", "ConcurrentCalls"},
 		noRollback:        {"Rollback", "ConcurrentCalls"},
-		losesFences:       {"ReopenKeepsFences", "RandomCalls"},
+		losesFences:       {"ReopenKeepsFences", "ReopenKeepsFloor", "RandomCalls"},
 		racyCheck:         {"ConcurrentTokens", "ConcurrentStrict"},
 		racyLookup:        {"ConcurrentSameKey"},
+		forgetsFloor:      {"PruneKeepsFloor", "PruneSharedFloor", "ConcurrentPrune"},
+		lowersFloor:       {"PruneKeepsFloor", "PruneSharedFloor"},
+		raiseIgnoresFloor: {"ReplayKeepsFloor"},
+		prunesHighFences:  {"PruneKeepsHighFences"},
+		shareLocksFirst:   {"Takeover", "SuccessorIsNotStarved"},
+		checksOnlyAtBegin: {"Takeover", "TakeoverAfterPrune", "TransactionsWithSameKey"},
+		neverOverlaps:     {"TransactionsOverlap", "NestedTransactions"},
 	} {
 		for _, name := range detectedBy {
 			t.Run(string(b)+"/"+name, func(t *testing.T) {
 				require.True(t, cases[name].applicable)
 				var failure string
-				f := newFixture(t, opts, newFakeGuard(b))
-				f.fatalf = func(format string, args ...any) {
-					failure = fmt.Sprintf(format, args...)
-					runtime.Goexit()
-				}
-				var wg sync.WaitGroup
-				wg.Go(func() { cases[name].run(f) })
-				wg.Wait()
+				synctest.Test(t, func(t *testing.T) {
+					f := newFixture(t, opts, newFakeGuard(b))
+					f.fatalf = func(format string, args ...any) {
+						failure = fmt.Sprintf(format, args...)
+						runtime.Goexit()
+					}
+					var wg sync.WaitGroup
+					wg.Go(func() { cases[name].run(f) })
+					wg.Wait()
+				})
 				require.Contains(t, failure, fmt.Sprintf("Options.Seed = %d", opts.Seed))
 			})
 		}

@@ -150,7 +150,9 @@ func (c call) observed() outcome {
 	case errors.Is(c.err, token.ErrUnknownOutcome):
 		return outcome{effect: unknown}
 	case errors.Is(c.err, token.ErrStale) && errors.As(c.err, &staleErr):
-		return outcome{effect: stale, staleErr: *staleErr}
+		details := *staleErr
+		details.Pruned = false // the model does not know which fences a guard prunes
+		return outcome{effect: stale, staleErr: details}
 	case errors.Is(c.err, token.ErrStale):
 		return outcome{effect: staleUntyped}
 	case errors.Is(c.err, token.ErrInvalid):
