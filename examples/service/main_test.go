@@ -43,6 +43,10 @@ const (
 )
 
 func TestMain(m *testing.M) {
+	if memberAddr := os.Getenv(writerVariable); memberAddr != "" {
+		runWriter(memberAddr)
+		return
+	}
 	if os.Getenv(serviceVariable) != "" {
 		// The test delays a write until the writer has a successor, however long that takes.
 		writeTimeout = memberTTL
