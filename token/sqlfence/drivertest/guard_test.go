@@ -88,11 +88,53 @@ func (l lists) entries(
 	return entries, rows.Err()
 }
 
+// listsTx implements fencetest.Tx.
+type listsTx struct {
+	lists lists
+	tx    *sql.Tx
+}
+
+func (x listsTx) Create(ctx context.Context, list, entry string) error {
+	_, err := x.tx.ExecContext(ctx, x.lists.sql(`INSERT INTO entry (list, seq, text) VALUES ($1, 1, $2)`), list, entry)
+	return err
+}
+
+func (x listsTx) Entries(ctx context.Context, list string) ([]string, error) {
+	return x.lists.entries(ctx, x.tx.QueryContext, list)
+}
+
+func transactLists(
+	ctx context.Context, g fencetest.Guard, form fencetest.Form, w token.Write, fn func(fencetest.Tx) error,
+) (token.Receipt, error) {
+	l := g.(lists)
+	do := l.guard.Do
+	if form == fencetest.Concurrent {
+		do = l.guard.DoConcurrent
+	}
+	return do(ctx, w, func(_ context.Context, tx *sql.Tx) ([]byte, error) { return nil, fn(listsTx{l, tx}) })
+}
+
+func pruneLists(t *testing.T, g fencetest.Guard) {
+	const age = time.Millisecond
+	l := g.(lists)
+	// A registered fence is kept for another second, so backdate it. Do not run the UPDATE needlessly:
+	// on MySQL it would wait for the writes beside which the suite wants to prune.
+	if l.queryInt(t, `SELECT count(*) FROM palisade_fence WHERE registered <> 0`) > 0 {
+		l.exec(t, `UPDATE palisade_fence SET at = '2000-01-01' WHERE registered <> 0`)
+	}
+	time.Sleep(2 * age)
+	_, err := l.guard.PruneFences(t.Context(), age)
+	require.NoError(t, err)
+}
+
 func TestGuard_Conformance(t *testing.T) {
 	testutil.Integration(t)
 	onEach(t, func(t *testing.T, tgt target) {
 		fencetest.Run(t, fencetest.Options{
-			Steps: fencetest.MinSteps, // each step commits to disk
+			Steps:        fencetest.MinSteps, // each step commits to disk
+			Prune:        pruneLists,
+			Transact:     transactLists,
+			SingleWriter: tgt.dialect == sqlfence.SQLite,
 			Reopen: func(t *testing.T, g fencetest.Guard) fencetest.Guard {
 				old := g.(lists)
 				require.NoError(t, old.db.Close())
