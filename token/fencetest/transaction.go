@@ -229,6 +229,12 @@ func testSuccessorIsNotStarved(t *fixture) {
 		defer wg.Wait()
 		defer cancel()
 
+		// A single gap between two concurrent transactions would let a starved successor through, so
+		// they wait out a slow disk. An exclusive transaction always blocks the next one.
+		maxWait := 5 * time.Second
+		if oldForm == Exclusive {
+			maxWait = blockedAfter
+		}
 		running := newEvent()
 		latest := make(chan event, 1) // its event lets the latest transaction commit
 		latest <- running
@@ -238,7 +244,11 @@ func testSuccessorIsNotStarved(t *fixture) {
 			latest <- nextOpened
 			previous.signal()
 			time.Sleep(workTime)
-			nextOpened.waitUnlessBlocked()
+			select {
+			case <-nextOpened.done:
+			case <-time.After(maxWait):
+			case <-ctx.Done():
+			}
 			return nil
 		}
 		rejected := make(chan *transaction, workers)
