@@ -14,6 +14,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -25,6 +26,10 @@ import (
 
 func TestGuard_Conformance(t *testing.T) {
 	opts := fencetest.Options{NoIdempotencyKeys: true, KeepsFenceOfFailedWrite: true, Steps: fencetest.MinSteps}
+	opts.Prune = func(t *testing.T, g fencetest.Guard) {
+		_, err := g.(*guardedLists).guard.PruneFences(t.Context(), time.Nanosecond)
+		require.NoError(t, err)
+	}
 	t.Run("memory", func(t *testing.T) {
 		fencetest.Run(t, opts, func(t *testing.T) fencetest.Guard {
 			return serveLists(t, &httpfence.MemoryStore{}, &listService{})
