@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"sync"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -68,6 +69,34 @@ func TestDoConcurrent_EndedByEachChangeOfFence(t *testing.T) {
 			require.NoError(t, f.guard.ResetFence(t.Context(), token.Reset{Resource: "document", From: forgedToken, To: 9}))
 		}), sqlfence.ErrContended)
 		require.Zero(t, f.dbState(t).writes)
+	})
+}
+
+// One worker is in its commit, where a deferred constraint waits for a row. While the successor
+// waits for that worker, no other worker may get the share lock.
+func TestDoConcurrent_DoesNotOvertakeSuccessor(t *testing.T) {
+	onEachLevel(t, func(t *testing.T, f fixture) {
+		f.exec(t, `INSERT INTO parent VALUES (1)`)
+		blocker := beginSQL(t, f)
+		require.NoError(t, blocker.exec(`SELECT 1 FROM parent FOR UPDATE`))
+		work := func(result *error) {
+			_, *result = f.guard.DoConcurrent(t.Context(), document(5), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+				return nil, statement(`INSERT INTO child VALUES (1)`)(ctx, tx)
+			})
+		}
+		var first, successor, second error
+		var wg sync.WaitGroup
+		wg.Go(func() { work(&first) })
+		f.waitBlocked(t, 1)
+		wg.Go(func() { successor = f.guard.Accept(t.Context(), document(6)) })
+		f.waitBlocked(t, 2)
+		wg.Go(func() { work(&second) })
+		f.waitBlocked(t, 3)
+		require.NoError(t, blocker.rollback())
+		wg.Wait()
+		require.NoError(t, first)
+		require.NoError(t, successor)
+		require.ErrorIs(t, second, token.ErrStale)
 	})
 }
 
