@@ -105,7 +105,7 @@ func (l *Lease) Writes() ([]token.Write, error) {
 		}
 	}
 	if len(writes) == 0 {
-		return nil, fmt.Errorf("%w: the lease on %q has the mode %v, so it cannot fence a write: lock the key exclusively",
+		return nil, fmt.Errorf("%w: the lease on %q has the mode %v, so it cannot fence a write: lock the key exclusively, or use the guard's Read",
 			token.ErrInvalid, formatKeys(l.s.keys), l.s.modes.access(l.Key()).Mode)
 	}
 	return writes, nil

@@ -11,6 +11,8 @@ import (
 
 // This function compiles the snippet at the top of the README.
 func _(ctx context.Context, db *sql.DB) {
+	check(sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL)) // creates the tables for the fences
+
 	c, err := member.Open(ctx, member.Config{Dir: "locks", Size: 1}) // a cluster of one, for development
 	check(err)
 	defer c.Close()

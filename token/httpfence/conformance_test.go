@@ -27,7 +27,9 @@ import (
 func TestGuard_Conformance(t *testing.T) {
 	opts := fencetest.Options{NoIdempotencyKeys: true, KeepsFenceOfFailedWrite: true, Steps: fencetest.MinSteps}
 	opts.Prune = func(t *testing.T, g fencetest.Guard) {
-		_, err := g.(*guardedLists).guard.PruneFences(t.Context(), time.Nanosecond)
+		const minAge = time.Millisecond
+		time.Sleep(minAge)
+		_, err := g.(*guardedLists).guard.PruneFences(t.Context(), minAge)
 		require.NoError(t, err)
 	}
 	t.Run("memory", func(t *testing.T) {

@@ -372,15 +372,15 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 // fence above [token.At] of the time age ago is kept, so that a token that is too high cannot
 // become the floor.
 //
-// The floor can also reject a lease that has been held for longer than age, on a resource that has
-// not been used for that long, or ever. [token.StaleError.Pruned] is then set. Choose an age well
+// The floor can also reject a lease that has been held for longer than age, if its resource is new
+// or has been unused for that long. [token.StaleError.Pruned] is then set. Choose an age well
 // above the longest such pause, including outages of this service.
 //
-// It returns [token.ErrInvalid] if age is not positive. Other errors wrap [context.Canceled] or
-// [ErrUnavailable], and the call can then be retried.
+// It returns [token.ErrInvalid] if age is below one millisecond. Other errors wrap
+// [context.Canceled] or [ErrUnavailable], and leave the store safe to use.
 func (g *Guard) PruneFences(ctx context.Context, age time.Duration) (int64, error) {
-	if age <= 0 {
-		return 0, fmt.Errorf("%w: age is %v, must be positive", token.ErrInvalid, age)
+	if age < time.Millisecond {
+		return 0, fmt.Errorf("%w: age %v is less than a millisecond", token.ErrInvalid, age)
 	}
 	// No resource needs to be locked. If a request has passed its check and its fence is then
 	// deleted, it still saves any higher token, and later requests still wait for its handler.

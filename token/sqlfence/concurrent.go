@@ -1,7 +1,6 @@
 package sqlfence
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,7 +33,8 @@ import (
 // waits for as long as A goes on. So on PostgreSQL, both sides first take an advisory lock, which
 // has a fair queue. A worker only tries it, and rolls back if it fails. If the worker waited, while
 // it holds a row that B needs, the database could end B to resolve the deadlock. InnoDB's row locks
-// are fair, and there B holds no application row when it deletes a registration.
+// are fair already. A worker can wait for them, because on MySQL, B always deletes a registration
+// in a transaction of its own, which needs no application row.
 //
 // The fence row repeats the token of the registration. Fence thus learns of one without a query,
 // whose predicate lock would make serializable transactions of different keys conflict.
@@ -88,8 +88,11 @@ func (g *Guard[Tx]) DoConcurrent(
 		})
 		if errors.Is(err, errUnregistered) {
 			// The successor may not have committed yet, and may still roll back. Wait for it here,
-			// where we hold no lock, instead of running fn again.
-			err = cmp.Or(g.ownTransaction(ctx, func(tx Conn) error { return g.register(ctx, tx, writes) }), err)
+			// where we hold no lock, instead of running fn again. If it commits, register finds our
+			// token stale. Otherwise the caller retries.
+			if err := g.ownTransaction(ctx, func(tx Conn) error { return g.register(ctx, tx, writes) }); err != nil {
+				return token.Receipt{}, err
+			}
 		}
 		return receipt, err
 	})

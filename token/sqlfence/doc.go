@@ -19,11 +19,12 @@
 //
 // [Guard.Do] runs these steps in one transaction:
 //
-//  1. Lock and raise the resource's fence.
-//  2. If the idempotency key is recorded, return its receipt.
-//  3. Reject a token that is below the fence.
-//  4. Call the write function.
-//  5. Record the receipt and commit.
+//  1. Lock and raise the resource's fence, and reject a token that is below it.
+//  2. If the idempotency key is recorded, commit and return its receipt.
+//  3. Call the write function.
+//  4. Record the receipt and commit.
+//
+// A rejected token also gets the receipt, if its idempotency key is recorded.
 //
 // Guarded writes to a resource are therefore serialized, and each sees the
 // results of all earlier ones, at every supported isolation level.

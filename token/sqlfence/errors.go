@@ -28,9 +28,9 @@ var (
 	ErrSchema = errors.New("sqlfence: unsupported schema")
 )
 
-// readToken decodes a stored token. Its error does not wrap token.ErrInvalid,
+// decodeToken decodes a stored token. Its error does not wrap token.ErrInvalid,
 // which would blame the caller's arguments.
-func readToken(source, resource string, column any) (token.Token, error) {
+func decodeToken(source, resource string, column any) (token.Token, error) {
 	var t token.Token
 	if err := t.Scan(column); err != nil {
 		return 0, fmt.Errorf("%w: %s of resource %q: %v", ErrCorrupt, source, resource, err)

@@ -66,7 +66,7 @@ func fenceCallerTx(ctx context.Context, tx Conn, d Dialect, lease token.Lease) e
 	if err := (Config{}).check(d); err != nil {
 		return err
 	}
-	writes, err := writesWithoutKey(lease)
+	writes, err := plainWritesOf(lease)
 	if err != nil {
 		return err
 	}
@@ -99,7 +99,7 @@ func restartAndRaise(ctx context.Context, db database, tx Conn, writes []token.W
 	if err := db.restart(ctx, tx); err != nil {
 		return fmt.Errorf("sqlfence: restart transaction: %w", err)
 	}
-	if err := raiseIfLower(ctx, db, tx, writes); err != nil {
+	if err := raiseUnlessCurrent(ctx, db, tx, writes); err != nil {
 		return err
 	}
 	if _, err := tx.Exec(ctx, `COMMIT AND CHAIN`); err != nil {
@@ -108,9 +108,9 @@ func restartAndRaise(ctx context.Context, db database, tx Conn, writes []token.W
 	return nil
 }
 
-// raiseIfLower is like raiseAlone, but does nothing if the lease has raised its fences already. The
+// raiseUnlessCurrent is like raiseAlone, but does nothing if the lease has raised its fences already. The
 // conflict was then within the lease, and another update of the row would only cause more.
-func raiseIfLower(ctx context.Context, db database, tx Conn, writes []token.Write) error {
+func raiseUnlessCurrent(ctx context.Context, db database, tx Conn, writes []token.Write) error {
 	for _, w := range writes {
 		current, err := loadFence(ctx, db, tx, w.Resource)
 		if err != nil {
@@ -123,8 +123,9 @@ func raiseIfLower(ctx context.Context, db database, tx Conn, writes []token.Writ
 	return nil
 }
 
-// writesWithoutKey returns the writes of lease for a call that records no receipt.
-func writesWithoutKey(lease token.Lease) ([]token.Write, error) {
+// plainWritesOf returns the writes of lease for a call that records no receipt. It refuses an
+// idempotency key, which that call would ignore.
+func plainWritesOf(lease token.Lease) ([]token.Write, error) {
 	writes, err := token.WritesOf(lease)
 	for _, w := range writes {
 		if w.IdempotencyKey != "" {
@@ -145,10 +146,10 @@ type fence struct {
 	mark string
 }
 
-// readFence decodes the token of a fence row, or the floor if there is no row.
-func readFence(resource string, hasRow bool, column any, floor sql.Null[int64]) (fence, error) {
+// decodeFence decodes the token of a fence row, or the floor if there is no row.
+func decodeFence(resource string, hasRow bool, column any, floor sql.Null[int64]) (fence, error) {
 	if hasRow {
-		highest, err := readToken("fence", resource, column)
+		highest, err := decodeToken("fence", resource, column)
 		return fence{highest: highest}, err
 	}
 	if !floor.Valid {
@@ -165,7 +166,7 @@ func loadFence(ctx context.Context, db database, c Conn, resource string) (fence
 	if _, err := queryRow(ctx, c, db.queries().loadFence, args, &column, &registered, &floor); err != nil {
 		return fence{}, fmt.Errorf("sqlfence: read fence: %w", err)
 	}
-	current, err := readFence(resource, registered.Valid, column, floor)
+	current, err := decodeFence(resource, registered.Valid, column, floor)
 	current.registered = token.Token(registered.V)
 	return current, err
 }
@@ -187,11 +188,15 @@ func (f fence) registeredByOther(w token.Write) bool {
 }
 
 // raiseChecked raises the fence of w, and checks w against its previous value. After an error, tx
-// must not commit.
+// must not commit. The caller must also deal with the previous holder's registration, as
+// raiseAlone, raiseBeforeReads and register do.
 func raiseChecked(ctx context.Context, db database, tx Conn, w token.Write, r rule) (fence, error) {
 	previous, err := db.raise(ctx, tx, w)
 	if sqlState(err) == postgresSerializationFailure || mysqlNumber(err) == mysqlRecordChanged {
 		err = fmt.Errorf("%w: %w", errOldSnapshot, err)
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("%w (if another transaction of this lease holds the fence of %.64q, use DoConcurrent for both)", err, w.Resource)
 	}
 	if err != nil {
 		return fence{}, fmt.Errorf("sqlfence: raise fence: %w", err)

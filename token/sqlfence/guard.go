@@ -164,7 +164,7 @@ func (g *Guard[Tx]) DoStrict(
 // reading outside a fenced transaction, to fence off earlier holders. It blocks and fails like
 // [Guard.Do], and returns [token.ErrInvalid] if lease has an idempotency key.
 func (g *Guard[Tx]) Accept(ctx context.Context, lease token.Lease) error {
-	writes, err := writesWithoutKey(lease)
+	writes, err := plainWritesOf(lease)
 	if err != nil {
 		return err
 	}
@@ -276,42 +276,54 @@ func (g *Guard[Tx]) Receipt(
 // the raise and the write still commit together.
 const starvedAttempts = 12
 
+// do implements Do and DoStrict.
 func (g *Guard[Tx]) do(
 	ctx context.Context, lease token.Lease, r rule, fn func(context.Context, Tx) ([]byte, error),
 ) (token.Receipt, error) {
 	conflicts := 0
-	return g.write(ctx, lease, fn, func(writes []token.Write) (receipt token.Receipt, err error) {
-		var mustRaiseAlone bool
-		work := func(native Tx, tx Conn) error {
-			mark, err := raiseBeforeReads(ctx, g.database, tx, writes, r)
-			if errors.Is(err, errOldSnapshot) {
-				conflicts++
-				starved := conflicts >= min(starvedAttempts, g.maxAttempts)
-				mustRaiseAlone = starved || errors.Is(err, errPredecessorRegistered)
-			}
-			if err != nil {
-				return err
-			}
-			receipt, err = g.applyOnce(ctx, native, writes, mark, fn)
-			return err
-		}
-		err = g.transaction(ctx, g.isolation, work)
-		if !mustRaiseAlone {
+	return g.write(ctx, lease, fn, func(writes []token.Write) (token.Receipt, error) {
+		// Ordinarily, the raise and the write commit together.
+		receipt, raised, err := g.raiseAndApply(ctx, writes, r, fn)
+		if raised || !errors.Is(err, errOldSnapshot) {
 			return receipt, err
 		}
+		conflicts++
+		starved := conflicts >= min(starvedAttempts, g.maxAttempts)
+		if !starved && !errors.Is(err, errPredecessorRegistered) {
+			return token.Receipt{}, err
+		}
+
+		// A retry would fail in the same way, so stop the previous holder first.
 		err = g.ownTransaction(ctx, func(tx Conn) error { return raiseAlone(ctx, g.database, tx, writes, r) })
 		if err != nil {
 			return token.Receipt{}, err
 		}
 		conflicts = 0
 		r = token.Write.CheckFence // the strict rule has passed, and would now reject our own raise
-		err = g.transaction(ctx, g.isolation, work)
+		receipt, _, err = g.raiseAndApply(ctx, writes, r, fn)
 		return receipt, err
 	})
 }
 
+// raiseAndApply runs one transaction of Do. It reports whether that got past the raise.
+func (g *Guard[Tx]) raiseAndApply(
+	ctx context.Context, writes []token.Write, r rule, fn func(context.Context, Tx) ([]byte, error),
+) (receipt token.Receipt, raised bool, err error) {
+	err = g.transaction(ctx, g.isolation, func(native Tx, tx Conn) error {
+		mark, err := raiseBeforeReads(ctx, g.database, tx, writes, r)
+		if err != nil {
+			return err
+		}
+		raised = true
+		receipt, err = g.applyOnce(ctx, native, writes, mark, fn)
+		return err
+	})
+	return receipt, raised, err
+}
+
 // write validates the arguments of a write, and retries attempt. If the token is stale, it looks
-// for a receipt, because token.ErrStale would imply that no earlier attempt was applied.
+// for a receipt, because token.ErrStale would imply that no earlier attempt was applied. That holds
+// even if the error comes from fn.
 func (g *Guard[Tx]) write(
 	ctx context.Context, lease token.Lease, fn func(context.Context, Tx) ([]byte, error),
 	attempt func([]token.Write) (token.Receipt, error),
@@ -332,7 +344,7 @@ func (g *Guard[Tx]) write(
 		return receipt, nil
 	}
 	if errors.Is(err, token.ErrStale) {
-		for _, w := range withKey(writes) {
+		for _, w := range idempotentWrites(writes) {
 			receipt, found, err := g.Receipt(ctx, w.Resource, w.IdempotencyKey)
 			if err != nil || found {
 				return receipt, err
@@ -356,7 +368,7 @@ func (g *Guard[Tx]) applyOnce(
 			return token.Receipt{}, fmt.Errorf("sqlfence: begin: %w", err)
 		}
 	}
-	keyed := withKey(writes)
+	keyed := idempotentWrites(writes)
 	for _, w := range keyed {
 		receipt, found, err := g.lockReceipt(ctx, tx, w)
 		if err != nil || found {
@@ -373,8 +385,13 @@ func (g *Guard[Tx]) applyOnce(
 	}
 	// If fn ended the transaction, or ignored an error that ended it, the locks are gone, and a newer
 	// holder may have written. We must not record a receipt and report success.
-	if err := g.database.checkMark(ctx, tx, mark); err != nil {
-		return token.Receipt{}, fmt.Errorf("sqlfence: after the write function: %w", wrapTxDone(err))
+	err = wrapTxDone(g.database.checkMark(ctx, tx, mark))
+	if errors.Is(err, ErrTxDone) && ctx.Err() == nil {
+		return token.Receipt{}, fmt.Errorf("%w; the write function must not commit, roll back or ignore an error, "+
+			"because its writes may then commit without a fence", err)
+	}
+	if err != nil {
+		return token.Receipt{}, fmt.Errorf("sqlfence: after the write function: %w", err)
 	}
 	if value == nil {
 		value = []byte{} // nil would be NULL
@@ -388,8 +405,8 @@ func (g *Guard[Tx]) applyOnce(
 	return token.Receipt{Token: writes[0].Token, Value: nilIfEmpty(value)}, nil
 }
 
-// withKey returns the writes that have an idempotency key.
-func withKey(writes []token.Write) []token.Write {
+// idempotentWrites returns the writes that have an idempotency key.
+func idempotentWrites(writes []token.Write) []token.Write {
 	return slices.DeleteFunc(slices.Clone(writes), func(w token.Write) bool { return w.IdempotencyKey == "" })
 }
 
@@ -416,7 +433,7 @@ func queryReceipt(ctx context.Context, c Conn, query string, w token.Write) (_ t
 	if !found {
 		return token.Receipt{}, false, nil
 	}
-	t, err := readToken(fmt.Sprintf("operation %q", w.IdempotencyKey), w.Resource, column)
+	t, err := decodeToken(fmt.Sprintf("operation %q", w.IdempotencyKey), w.Resource, column)
 	if err != nil {
 		return token.Receipt{}, false, err
 	}

@@ -78,7 +78,7 @@ func (mysql) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
 			return fence{}, err
 		}
 	}
-	previous, err := readFence(w.Resource, hasRow, column, floor)
+	previous, err := decodeFence(w.Resource, hasRow, column, floor)
 	previous.registered = token.Token(registered)
 	if err != nil {
 		return fence{}, err

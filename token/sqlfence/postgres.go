@@ -76,7 +76,7 @@ func (p postgres) raise(ctx context.Context, tx Conn, w token.Write) (fence, err
 	if _, err := queryRow(ctx, tx, postgresRaise, args, &column, &registered, &floor, &mark, new(any)); err != nil {
 		return fence{}, err
 	}
-	previous, err := readFence(w.Resource, column != nil, column, floor)
+	previous, err := decodeFence(w.Resource, column != nil, column, floor)
 	previous.registered = token.Token(registered)
 	previous.mark = mark
 	return previous, err

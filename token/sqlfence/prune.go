@@ -49,8 +49,9 @@ func bucketOf(resource string) int64 {
 // An age below one millisecond returns [token.ErrInvalid].
 //
 // A fence is kept if its token is above [token.At] for the time age ago, so that a token that was
-// never issued cannot block new keys. Fences that are locked are left for the next call, and so is
-// one in 256 for each running transaction that has created a fence.
+// never issued cannot block new keys. Fences that are locked are left for the next call. The fences
+// are hashed into 256 buckets, and a transaction that creates one locks its whole bucket against
+// pruning.
 //
 // PruneFences reads the whole table in pages, and deletes up to 100 rows in each transaction. It
 // blocks until it is finished or ctx is done.
@@ -59,10 +60,9 @@ func (g *Guard[Tx]) PruneFences(ctx context.Context, age time.Duration) (int64, 
 	if err != nil {
 		return 0, err
 	}
-	p := pruner[Tx]{
-		Guard:    g,
-		prunable: []any{int64(token.At(time.Now().Add(-age))), milliseconds, milliseconds + refreshInterval.Milliseconds()},
-	}
+	maxToken := int64(token.At(time.Now().Add(-age)))
+	registeredMilliseconds := milliseconds + refreshInterval.Milliseconds()
+	p := pruner[Tx]{Guard: g, prunable: []any{maxToken, milliseconds, registeredMilliseconds}}
 	if err := p.run(ctx); err != nil {
 		return p.deleted, fmt.Errorf("sqlfence: prune fences: %w", err)
 	}

@@ -46,7 +46,7 @@ func (sqlite) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) 
 	if _, err := queryRow(ctx, tx, sqliteRaise, args, &column, &floor); err != nil {
 		return fence{}, err
 	}
-	return readFence(w.Resource, column != nil, column, floor)
+	return decodeFence(w.Resource, column != nil, column, floor)
 }
 
 // mark sets a savepoint. SQLite rolls back on some errors and then runs later statements in
