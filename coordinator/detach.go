@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"strings"
 	"time"
 
@@ -147,7 +148,7 @@ func (l *Lease) Detach(ctx context.Context, d time.Duration, opts ...DetachOptio
 	if err != nil {
 		return handle, s.error(op, OutcomeUnknown, err)
 	}
-	l.stopLeakCheck()
+	runtime.KeepAlive(l) // until the release has stopped the leak check
 	// The handle works only once the group has ended the lease, so wait for that. A failed wait is no
 	// error: if the release never commits, the marked lease expires, which also leaves a detached lock.
 	_ = s.waitFinished(ctx, s.ttl)

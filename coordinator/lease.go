@@ -6,7 +6,6 @@ import (
 	"runtime"
 	"slices"
 	"time"
-	"weak"
 
 	"github.com/palisade-go/palisade/token"
 )
@@ -45,8 +44,7 @@ func (s State) String() string {
 //
 // A Lease is safe for concurrent use. Only Release, Detach and EnsureRemaining block.
 type Lease struct {
-	s         *leaseState
-	leakCheck runtime.Cleanup
+	s *leaseState
 }
 
 func newLease(s *leaseState, err error) (*Lease, error) {
@@ -63,20 +61,7 @@ func (l *Lease) init(s *leaseState) {
 	// With a request ID, another Lease may share s, so an unreachable Lease does not
 	// imply a leak.
 	if s.c.events.logs != nil && !s.hasID {
-		l.leakCheck = runtime.AddCleanup(l, checkLeak, weak.Make(s))
-	}
-}
-
-// checkLeak is the cleanup of a Lease that was not released.
-//
-// The runtime keeps a cleanup's argument in memory until the cleanup has run, and the state refers to
-// the whole Coordinator. With a strong pointer, a closed Coordinator and its replicas would outlast
-// further collections, or stay for ever if they refer to the Lease, as the values of the caller's
-// context can. A running Coordinator keeps the state of each lease that needs a release, so the weak
-// pointer misses no leak.
-func checkLeak(state weak.Pointer[leaseState]) {
-	if s := state.Value(); s != nil {
-		s.reportLeak()
+		s.startLeakCheck(l)
 	}
 }
 
@@ -196,7 +181,7 @@ func (l *Lease) EnsureRemaining(ctx context.Context, d time.Duration) error {
 // cancels those contexts. The wait is then limited by ctx's deadline and by the
 // parent passed to Bind.
 func (l *Lease) Release(ctx context.Context) error {
-	defer l.stopLeakCheck()
+	defer runtime.KeepAlive(l) // until the release has stopped the leak check
 	return l.s.release(ctx)
 }
 
@@ -210,13 +195,8 @@ func (l *Lease) MarkInterrupted() { l.s.markInterrupted() }
 // may briefly still see the key as locked, so use Release before signaling another
 // process that the key is free.
 func (l *Lease) ReleaseAsync() error {
-	defer l.stopLeakCheck()
+	defer runtime.KeepAlive(l) // until the release has stopped the leak check
 	return l.s.releaseAsync("ReleaseAsync")
-}
-
-func (l *Lease) stopLeakCheck() {
-	l.leakCheck.Stop()
-	runtime.KeepAlive(l)
 }
 
 // A LeaseSet is a lock on several keys. Its methods behave like those

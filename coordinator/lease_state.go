@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -48,6 +49,8 @@ type leaseState struct {
 	endErr    error         // why the lease ended; nil while its phase is live
 	events    *eventState   // nil if there are no observers
 	since     clock.Instant // time of the latest step: request, activation or end
+
+	leakCheck runtime.Cleanup // see startLeakCheck
 
 	unfinished  int32      // number of groups that may still have the request
 	phase       leasePhase // changed only by transitionLocked
@@ -536,6 +539,7 @@ func (s *leaseState) terminate(cause error, reason LossReason) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.endByLossLocked(onLose, reason, cause, s.c.now())
+	s.leakCheck.Stop()
 	// Close closes the sessions next, which starts the minimum hold and lock-delay of every
 	// lease that they still have. Those must not apply to a request that no caller received.
 	// The acquiring goroutine cancels such a request when it wakes up, but the session may be
@@ -627,6 +631,7 @@ func (s *leaseState) markReleasingLocked() bool {
 	if s.phase.releasing() {
 		return false
 	}
+	s.leakCheck.Stop()
 	return s.transitionLocked(onRelease) == nil
 }
 
@@ -753,6 +758,21 @@ func (s *leaseState) needsRelease() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.phase == phaseHeld || s.phase == phaseLost
+}
+
+// startLeakCheck makes the runtime call reportLeak when l becomes unreachable. The check is stopped
+// once the lease needs no release, or the coordinator stops.
+//
+// Until then the runtime keeps s in memory, and s refers to the whole Coordinator. Suppose that a
+// program calls Close without having released l. If the check went on, the closed Coordinator and
+// its replicas would outlast further collections. They would stay for ever if they refer to l, as
+// the values of the caller's context can.
+func (s *leaseState) startLeakCheck(l *Lease) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.endErr == nil { // otherwise nothing may be left to stop the check
+		s.leakCheck = runtime.AddCleanup(l, (*leaseState).reportLeak, s)
+	}
 }
 
 // reportLeak runs when a Lease becomes unreachable. It must not release the lease:
