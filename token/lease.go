@@ -66,7 +66,7 @@ func ReadsOf(lease Lease) ([]Write, error) {
 }
 
 func validated(lease Lease, list func(Lease) ([]Write, error)) ([]Write, error) {
-	if lease == nil {
+	if lease == nil || lease == (*Write)(nil) {
 		return nil, fmt.Errorf("%w: lease is nil", ErrInvalid)
 	}
 	writes, err := list(lease)

@@ -42,7 +42,7 @@ import (
 // Both errors are retryable.
 var (
 	errPredecessorRegistered = fmt.Errorf("sqlfence: the previous holder used DoConcurrent: %w", errOldSnapshot)
-	errUnregistered          = errors.New("sqlfence: the fence was changed during the transaction")
+	errUnregistered          = errors.New("sqlfence: another transaction is changing the fence")
 )
 
 // refreshInterval is how often concurrent transactions record that their fence is in use.
@@ -75,9 +75,17 @@ func (g *Guard[Tx]) DoConcurrent(
 	if g.dialect == SQLite {
 		return g.Do(ctx, lease, fn)
 	}
+	var successorSeen bool
 	return g.write(ctx, lease, fn, func(writes []token.Write) (receipt token.Receipt, err error) {
 		if err := g.ensureRegistered(ctx, writes); err != nil {
 			return token.Receipt{}, err
+		}
+		if successorSeen {
+			// The successor has not committed, or our token would be stale. Run fn again only if it
+			// has rolled back.
+			if err := g.lockRegistrations(ctx, g.driver, writes); err != nil {
+				return token.Receipt{}, err
+			}
 		}
 		err = g.transaction(ctx, g.isolation, func(native Tx, tx Conn) error {
 			receipt, err = g.applyOnce(ctx, native, writes, "", fn)
@@ -86,11 +94,9 @@ func (g *Guard[Tx]) DoConcurrent(
 			}
 			return g.lockRegistrations(ctx, tx, writes)
 		})
-		if errors.Is(err, errUnregistered) {
-			// The successor may not have committed yet, and may still roll back. Wait for it here,
-			// where we hold no lock, instead of running fn again. If it commits, register finds our
-			// token stale. Otherwise the caller retries.
-			if err := g.ownTransaction(ctx, func(tx Conn) error { return g.register(ctx, tx, writes) }); err != nil {
+		successorSeen = errors.Is(err, errUnregistered)
+		if successorSeen {
+			if err := g.checkFences(ctx, g.driver, writes); err != nil {
 				return token.Receipt{}, err
 			}
 		}
@@ -109,6 +115,12 @@ func (g *Guard[Tx]) ensureRegistered(ctx context.Context, writes []token.Write) 
 			return fmt.Errorf("sqlfence: read fence: %w", err)
 		}
 		if !registered {
+			// A stale holder must not wait for the fence row. Suppose that this call is nested in
+			// another transaction, and that the successor holds the fence and needs a row of that
+			// transaction. All three would wait, and the database would see no deadlock.
+			if err := g.checkFences(ctx, g.driver, writes); err != nil {
+				return err
+			}
 			return g.ownTransaction(ctx, func(tx Conn) error { return g.register(ctx, tx, writes) })
 		}
 		if refreshDue {

@@ -222,17 +222,25 @@ func (g *Guard[Tx]) Read(ctx context.Context, lease token.Lease, fn func(ctx con
 		}
 		tx := g.driver.Adapt(native)
 		defer tx.Rollback(ctx)
-		for _, read := range reads {
-			current, err := loadFence(ctx, g.database, tx, read.Resource)
-			if err != nil {
-				return err
-			}
-			if err := current.check(read, token.Write.CheckFence); err != nil {
-				return err
-			}
+		if err := g.checkFences(ctx, tx, reads); err != nil {
+			return err
 		}
 		return fn(ctx, native)
 	})
+}
+
+// checkFences checks each token against its fence, without locking or raising that.
+func (g *Guard[Tx]) checkFences(ctx context.Context, c Conn, reads []token.Write) error {
+	for _, read := range reads {
+		current, err := loadFence(ctx, g.database, c, read.Resource)
+		if err != nil {
+			return err
+		}
+		if err := current.check(read, token.Write.CheckFence); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Highest returns the highest committed token for resource, or zero if there is none. After

@@ -37,7 +37,6 @@ var mysqlQueries = func() *queries {
 		now:        `utc_timestamp(6)`,
 		ago:        `utc_timestamp(6) - INTERVAL (? * 1000) MICROSECOND`,
 		skipLocked: ` FOR UPDATE SKIP LOCKED`,
-		byKey:      ` FORCE INDEX (PRIMARY)`,
 	}
 	q := newQueries(s)
 	q.schema = mysqlSchema
@@ -49,7 +48,9 @@ ON DUPLICATE KEY UPDATE token = token`
 	q.saveReceipt = `UPDATE palisade_operation SET token = ?, value = ?, at = ` + s.now + ` WHERE resource = ? AND operation = ?`
 	q.pruneReceipts = `DELETE FROM palisade_operation WHERE at < ` + s.ago + ` ORDER BY at LIMIT ?`
 	q.lockRegistration = `SELECT 1 FROM palisade_registration WHERE resource = ? AND token = ? LOCK IN SHARE MODE`
-	q.deleteFences = `DELETE palisade_fence FROM palisade_fence` + s.byKey + ` WHERE ` + inBatch
+	// For a list of resources, MySQL may scan the table, and would then wait for every locked row.
+	q.deleteFences = `DELETE FROM palisade_fence WHERE resource = ?`
+	q.deletedFences = 1
 	return q
 }()
 

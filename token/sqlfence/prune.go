@@ -40,7 +40,8 @@ func bucketOf(resource string) int64 {
 
 // PruneFences deletes the fences that have not been used for age, and returns how many it deleted,
 // even on error. Call it periodically if you keep using new lock keys, such as one for each order.
-// It is safe beside running transactions and other calls of PruneFences.
+// It is safe beside running transactions and other calls of PruneFences. Above read committed, it
+// can cause a retryable conflict for a transaction that fences a new key at the same time.
 //
 // A stale holder is still rejected afterwards, whatever the clocks say, because a resource without
 // a fence rejects tokens below those that were pruned. That can also reject a lease that is still
@@ -156,7 +157,7 @@ func (p *pruner[Tx]) deleteBatch(ctx context.Context, tx Conn, bucket int64) (in
 	var resources, registered []string
 	var resource string
 	var highest, registeredToken int64
-	args := slices.Concat(p.prunable, batchArgs(p.batches[bucket]))
+	args := slices.Concat(p.prunable, fillArgs(p.batches[bucket], pruneBatchFences))
 	err = tx.Query(ctx, p.queries.tryLockPrunable, args, []any{&resource, &highest, &registeredToken}, func() {
 		resources = append(resources, resource)
 		floor = max(floor, highest)
@@ -176,12 +177,17 @@ func (p *pruner[Tx]) deleteBatch(ctx context.Context, tx Conn, bucket int64) (in
 	if _, err := tx.Exec(ctx, p.queries.setFloor, floor, bucket); err != nil {
 		return 0, err
 	}
-	return tx.Exec(ctx, p.queries.deleteFences, batchArgs(resources)...)
+	for chunk := range slices.Chunk(resources, p.queries.deletedFences) {
+		if _, err := tx.Exec(ctx, p.queries.deleteFences, fillArgs(chunk, p.queries.deletedFences)...); err != nil {
+			return 0, err
+		}
+	}
+	return int64(len(resources)), nil
 }
 
-// batchArgs repeats resources to fill a batch, so that all batches use one prepared statement.
-func batchArgs(resources []string) []any {
-	args := make([]any, pruneBatchFences)
+// fillArgs repeats resources to fill n arguments, so that all batches use one prepared statement.
+func fillArgs(resources []string, n int) []any {
+	args := make([]any, n)
 	for i := range args {
 		args[i] = resources[i%len(resources)]
 	}

@@ -34,6 +34,7 @@ type queries struct {
 	tryLockPrunable string
 	setFloor        string
 	deleteFences    string
+	deletedFences   int // the number of resources that deleteFences takes
 }
 
 // syntax holds the parts in which the statements of newQueries differ.
@@ -42,7 +43,6 @@ type syntax struct {
 	now        string // the present time
 	ago        string // the time ? milliseconds ago
 	skipLocked string // locks the selected rows, and omits those that are locked
-	byKey      string // keeps the database from scanning, and so locking, other rows
 }
 
 var placeholder = regexp.MustCompile(`\?`)
@@ -98,9 +98,10 @@ WHERE resource = ? AND token = ? AND registered = token`),
 
 		listFences:   s.bind(`SELECT resource, ` + prunable + ` FROM palisade_fence WHERE resource > ? ORDER BY resource LIMIT ?`),
 		tryLockFloor: s.bind(`SELECT token FROM palisade_floor WHERE bucket = ?` + s.skipLocked),
-		tryLockPrunable: s.bind(`SELECT resource, token, registered FROM palisade_fence` + s.byKey + `
+		tryLockPrunable: s.bind(`SELECT resource, token, registered FROM palisade_fence
 WHERE ` + prunable + ` AND ` + inBatch + s.skipLocked),
-		setFloor:     s.bind(`UPDATE palisade_floor SET token = ?, revision = revision + 1 WHERE bucket = ?`),
-		deleteFences: s.bind(`DELETE FROM palisade_fence WHERE ` + inBatch),
+		setFloor:      s.bind(`UPDATE palisade_floor SET token = ?, revision = revision + 1 WHERE bucket = ?`),
+		deleteFences:  s.bind(`DELETE FROM palisade_fence WHERE ` + inBatch),
+		deletedFences: pruneBatchFences,
 	}
 }

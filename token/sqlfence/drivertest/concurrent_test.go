@@ -79,24 +79,51 @@ func TestDoConcurrent_DoesNotOvertakeSuccessor(t *testing.T) {
 		f.exec(t, `INSERT INTO parent VALUES (1)`)
 		blocker := beginSQL(t, f)
 		require.NoError(t, blocker.exec(`SELECT 1 FROM parent FOR UPDATE`))
-		work := func(result *error) {
-			_, *result = f.guard.DoConcurrent(t.Context(), document(5), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+		var first, successor error
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			_, first = f.guard.DoConcurrent(t.Context(), document(5), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 				return nil, statement(`INSERT INTO child VALUES (1)`)(ctx, tx)
 			})
-		}
-		var first, successor, second error
-		var wg sync.WaitGroup
-		wg.Go(func() { work(&first) })
+		})
 		f.waitBlocked(t, 1)
 		wg.Go(func() { successor = f.guard.Accept(t.Context(), document(6)) })
 		f.waitBlocked(t, 2)
-		wg.Go(func() { work(&second) })
-		f.waitBlocked(t, 3)
+		second := f.during(t, document(5), func() {})
 		require.NoError(t, blocker.rollback())
 		wg.Wait()
 		require.NoError(t, first)
 		require.NoError(t, successor)
-		require.ErrorIs(t, second, token.ErrStale)
+		require.ErrorIs(t, second, sqlfence.ErrContended)
+	})
+}
+
+// The successor holds the fence, and needs a row of the old holder's outer transaction. If the inner
+// transaction waited for the fence, that would be a deadlock which the database cannot see.
+func TestDoConcurrent_NestedDoesNotWaitForSuccessor(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{MaxAttempts: 3})
+		var successor chan outcome
+		require.Error(t, f.during(t, document(5), func() {
+			holding := make(chan struct{}, 1)
+			successor = f.goDo(t.Context(), 6, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+				holding <- struct{}{}
+				return nil, statement(incrementWrites)(ctx, tx)
+			})
+			<-holding
+			ctx, cancel := context.WithTimeout(t.Context(), sqlfence.DefaultIdleTimeout/2)
+			defer cancel()
+			runs := 0
+			_, err := f.guard.DoConcurrent(ctx, document(5), func(context.Context, *sql.Tx) ([]byte, error) {
+				runs++
+				return nil, nil
+			})
+			require.Error(t, err)
+			require.NoError(t, ctx.Err())
+			require.LessOrEqual(t, runs, 1)
+		}))
+		require.NoError(t, (<-successor).err)
+		require.Equal(t, dbState{fence: 6, writes: 1}, f.dbState(t))
 	})
 }
 

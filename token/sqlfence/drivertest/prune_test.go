@@ -3,6 +3,7 @@ package drivertest
 import (
 	"database/sql"
 	"fmt"
+	"hash/crc32"
 	"strings"
 	"testing"
 
@@ -99,16 +100,23 @@ func TestPruneFences_DoesNotWaitForTransactions(t *testing.T) {
 			t.Skip("SQLite has one writer")
 		}
 		f := newFixture(t, tgt, sqlfence.Config{})
-		// The first two have the same CRC-32, and so the same floor.
+		// These have the same CRC-32, and so the same floor.
 		const created, sameFloor = "plumless", "buckeroo"
-		for _, resource := range []string{sameFloor, "locked", "unused"} {
-			f.accept(t, resource, 5)
+		f.accept(t, sameFloor, 5)
+		f.accept(t, "locked", 5)
+		// One batch is most of the table, so the database would prefer to scan it.
+		const unused, buckets = 50, 256
+		for i, accepted := 0, 0; accepted < unused; i++ {
+			if resource := fmt.Sprint(i); crc32.ChecksumIEEE([]byte(resource))%buckets == 0 {
+				f.accept(t, resource, 5)
+				accepted++
+			}
 		}
 		f.backdateFences(t)
 		tx := beginSQL(t, f)
 		require.NoError(t, tx.fence(t.Context(), "locked", 5))
 		require.NoError(t, tx.fence(t.Context(), created, 5))
-		require.Equal(t, 1, f.prune(t), "unused")
+		require.Equal(t, unused, f.prune(t))
 		require.NoError(t, tx.commit())
 		require.Equal(t, 1, f.prune(t), sameFloor)
 	})
