@@ -88,7 +88,7 @@ func (g *Guard[Tx]) DoConcurrent(
 			}
 		}
 		err = g.transaction(ctx, g.isolation, func(native Tx, tx Conn) error {
-			receipt, err = g.applyOnce(ctx, native, writes, "", fn)
+			receipt, err = g.applyOnce(ctx, native, writes, fn)
 			if err != nil {
 				return err
 			}

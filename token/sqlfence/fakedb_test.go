@@ -137,7 +137,11 @@ func (c fakeConn) run(statement string, args []driver.NamedValue) (result rows, 
 			highest, _ := previous.(int64)
 			s.fences[resource] = max(highest, arg(2).(int64))
 			c.f.limit = arg(0)
-			result.values = []driver.Value{previous, int64(0), int64(0), c.f.txID, c.f.limit}
+			result.values = []driver.Value{previous, int64(0), c.f.limit}
+		case postgresLockFloor:
+			result.values = []driver.Value{int64(0)}
+		case postgresMark:
+			result.values = []driver.Value{c.f.txID, nil}
 		case postgresCheckMark:
 			if c.f.open != nil && arg(0) == fmt.Sprint(c.f.txID) {
 				result.values = []driver.Value{int64(1)}

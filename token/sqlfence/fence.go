@@ -45,7 +45,8 @@ import (
 // return a conflict, except at read committed on PostgreSQL. After the rollback, Fence then commits
 // the raised fence alone, so the retry succeeds. An earlier [Guard.Accept] avoids that conflict.
 //
-// For one key, Fence runs one statement on PostgreSQL, two on SQLite, and up to seven on MySQL.
+// For one key, Fence runs one statement on PostgreSQL, and a second if the key has no fence yet.
+// It runs two on SQLite, and up to seven on MySQL.
 func Fence(ctx context.Context, tx *sql.Tx, d Dialect, lease token.Lease) error {
 	if tx == nil {
 		return fmt.Errorf("%w: tx is nil", token.ErrInvalid)
@@ -74,7 +75,7 @@ func fenceCallerTx(ctx context.Context, tx Conn, d Dialect, lease token.Lease) e
 	if err := db.checkActive(ctx, tx); err != nil {
 		return err
 	}
-	_, err = raiseBeforeReads(ctx, db, tx, writes, token.Write.CheckFence)
+	err = raiseBeforeReads(ctx, db, tx, writes, token.Write.CheckFence)
 	if !errors.Is(err, errOldSnapshot) {
 		return err
 	}
@@ -142,8 +143,6 @@ type fence struct {
 	isFloor bool
 	// registered is the token of the resource's registration, or zero; see concurrent.go.
 	registered token.Token
-	// mark is the result of database.mark, if the raise could return that at no cost.
-	mark string
 }
 
 // decodeFence decodes the token of a fence row, or the floor if there is no row.
@@ -220,29 +219,28 @@ func raiseAlone(ctx context.Context, db database, tx Conn, writes []token.Write,
 	return nil
 }
 
-// raiseBeforeReads raises the fences in a transaction that goes on to read application data, and
-// returns fence.mark. If those reads could miss a concurrent transaction of the previous holder, it
+// raiseBeforeReads raises the fences in a transaction that goes on to read application data.
+// If those reads could miss a concurrent transaction of the previous holder, it
 // returns errPredecessorRegistered.
-func raiseBeforeReads(ctx context.Context, db database, tx Conn, writes []token.Write, r rule) (mark string, err error) {
+func raiseBeforeReads(ctx context.Context, db database, tx Conn, writes []token.Write, r rule) error {
 	for _, w := range writes {
 		previous, err := raiseChecked(ctx, db, tx, w, r)
 		if err != nil {
-			return "", err
+			return err
 		}
-		mark = previous.mark
 		if !previous.registeredByOther(w) {
 			continue
 		}
 		readsLatest, err := db.readsLatest(ctx, tx)
 		if err != nil {
-			return "", fmt.Errorf("sqlfence: read isolation level: %w", err)
+			return fmt.Errorf("sqlfence: read isolation level: %w", err)
 		}
 		if !readsLatest {
-			return "", errPredecessorRegistered
+			return errPredecessorRegistered
 		}
 		if err := unregister(ctx, db, tx, w.Resource); err != nil {
-			return "", err
+			return err
 		}
 	}
-	return mark, nil
+	return nil
 }

@@ -143,8 +143,8 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // then unchanged too, with one exception. If the previous holder has used DoConcurrent, or keeps
 // causing conflicts, Do may first commit the raise alone, as [Guard.Accept] does.
 //
-// For one key, Do adds two statements on PostgreSQL, three on SQLite, and up to seven on MySQL. An
-// idempotency key adds two more, or three on MySQL.
+// Do runs up to two statements more than [Fence]. An idempotency key adds two for each lock key,
+// or three on MySQL.
 func (g *Guard[Tx]) Do(
 	ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) ([]byte, error),
 ) (token.Receipt, error) {
@@ -318,12 +318,11 @@ func (g *Guard[Tx]) raiseAndApply(
 	ctx context.Context, writes []token.Write, r rule, fn func(context.Context, Tx) ([]byte, error),
 ) (receipt token.Receipt, raised bool, err error) {
 	err = g.transaction(ctx, g.isolation, func(native Tx, tx Conn) error {
-		mark, err := raiseBeforeReads(ctx, g.database, tx, writes, r)
-		if err != nil {
+		if err := raiseBeforeReads(ctx, g.database, tx, writes, r); err != nil {
 			return err
 		}
 		raised = true
-		receipt, err = g.applyOnce(ctx, native, writes, mark, fn)
+		receipt, err = g.applyOnce(ctx, native, writes, fn)
 		return err
 	})
 	return receipt, raised, err
@@ -365,16 +364,14 @@ func (g *Guard[Tx]) write(
 // MaxValueBytes is the maximum length of the value returned by a write function.
 const MaxValueBytes = 64 << 10
 
-// applyOnce calls fn and records its receipt, unless there is one already. If mark is empty, it
-// marks the transaction first.
+// applyOnce calls fn and records its receipt, unless there is one already.
 func (g *Guard[Tx]) applyOnce(
-	ctx context.Context, native Tx, writes []token.Write, mark string, fn func(context.Context, Tx) ([]byte, error),
-) (_ token.Receipt, err error) {
+	ctx context.Context, native Tx, writes []token.Write, fn func(context.Context, Tx) ([]byte, error),
+) (token.Receipt, error) {
 	tx := g.driver.Adapt(native)
-	if mark == "" {
-		if mark, err = g.database.mark(ctx, tx); err != nil {
-			return token.Receipt{}, fmt.Errorf("sqlfence: begin: %w", err)
-		}
+	mark, err := g.database.mark(ctx, tx)
+	if err != nil {
+		return token.Receipt{}, fmt.Errorf("sqlfence: before the write function: %w", err)
 	}
 	keyed := idempotentWrites(writes)
 	for _, w := range keyed {

@@ -223,12 +223,13 @@ func TestDo_DetectsCommitByFunction(t *testing.T) {
 
 func TestFence_IsOneStatementOnPostgres(t *testing.T) {
 	f, db := newFakeDB(t)
+	f.committed.fences["document"] = int64(5)
 	var sent []string
 	f.before = func(statement string) error {
 		sent = append(sent, statement)
 		return nil
 	}
-	for _, n := range []token.Token{5, 5, 6} {
+	for _, n := range []token.Token{5, 6} {
 		sent = nil
 		tx, err := db.BeginTx(t.Context(), nil)
 		require.NoError(t, err)

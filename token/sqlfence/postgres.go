@@ -40,11 +40,10 @@ WHERE resource = $1 AND token = $2 AND pg_try_advisory_xact_lock_shared(` + advi
 }()
 
 const (
-	// postgresMarkColumns returns the transaction ID, and sets a transaction-local idle timeout of $1
-	// milliseconds unless one is already set.
-	postgresMarkColumns = `txid_current()::text,
-CASE WHEN current_setting('idle_in_transaction_session_timeout') = '0'
+	// postgresSetTimeout sets a transaction-local idle timeout of $1 milliseconds, unless one is set.
+	postgresSetTimeout = `CASE WHEN current_setting('idle_in_transaction_session_timeout') = '0'
 THEN set_config('idle_in_transaction_session_timeout', $1, true) END`
+	postgresMark      = `SELECT txid_current()::text, ` + postgresSetTimeout
 	postgresCheckMark = `SELECT 1 WHERE txid_current_if_assigned()::text = $1`
 
 	// postgresRaise never returns an old fence. If it has to wait for a writer, it then updates the
@@ -60,9 +59,10 @@ THEN set_config('idle_in_transaction_session_timeout', $1, true) END`
 	postgresRaise = `INSERT INTO palisade_fence AS f (resource, token) VALUES ($2, $3)
 ON CONFLICT (resource) DO UPDATE
 SET previous = coalesce(f.token, 0), token = greatest(f.token, excluded.token), at = excluded.at
-RETURNING previous, registered,
-CASE WHEN previous IS NULL THEN (SELECT token FROM palisade_floor WHERE bucket = $4 FOR SHARE) END,
-` + postgresMarkColumns
+RETURNING previous, registered, ` + postgresSetTimeout
+	// postgresLockFloor is a statement of its own, because a subquery slows postgresRaise even when
+	// it does not run.
+	postgresLockFloor = `SELECT token FROM palisade_floor WHERE bucket = $1 FOR SHARE`
 )
 
 func (postgres) queries() *queries { return postgresQueries }
@@ -70,15 +70,19 @@ func (postgres) queries() *queries { return postgresQueries }
 func (p postgres) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
 	var column any
 	var registered int64
-	var floor sql.Null[int64]
-	var mark string
-	args := []any{p.idleMilliseconds(), w.Resource, int64(w.Token), bucketOf(w.Resource)}
-	if _, err := queryRow(ctx, tx, postgresRaise, args, &column, &registered, &floor, &mark, new(any)); err != nil {
+	args := []any{p.idleMilliseconds(), w.Resource, int64(w.Token)}
+	if _, err := queryRow(ctx, tx, postgresRaise, args, &column, &registered, new(any)); err != nil {
 		return fence{}, err
 	}
-	previous, err := decodeFence(w.Resource, column != nil, column, floor)
+	hasRow := column != nil
+	var floor sql.Null[int64]
+	if !hasRow {
+		if _, err := queryRow(ctx, tx, postgresLockFloor, []any{bucketOf(w.Resource)}, &floor); err != nil {
+			return fence{}, err
+		}
+	}
+	previous, err := decodeFence(w.Resource, hasRow, column, floor)
 	previous.registered = token.Token(registered)
-	previous.mark = mark
 	return previous, err
 }
 
@@ -87,7 +91,7 @@ func (p postgres) idleMilliseconds() string {
 }
 
 func (p postgres) mark(ctx context.Context, tx Conn) (mark string, err error) {
-	_, err = queryRow(ctx, tx, `SELECT `+postgresMarkColumns, []any{p.idleMilliseconds()}, &mark, new(any))
+	_, err = queryRow(ctx, tx, postgresMark, []any{p.idleMilliseconds()}, &mark, new(any))
 	return mark, err
 }
 

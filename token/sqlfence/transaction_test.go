@@ -84,7 +84,7 @@ func TestDo_FailsAtEveryStatement(t *testing.T) {
 			require.Equal(t, []string{"text"}, f.committed.data, "%s: exactly once", name)
 			require.Equal(t, map[string]any{"document": int64(6)}, f.committed.fences, name)
 		}
-		require.Equal(t, 7, failures, "begin, raise, lock receipt, write, check mark, save receipt, commit")
+		require.Equal(t, 9, failures, "begin, raise, lock floor, mark, lock receipt, write, check mark, save receipt, commit")
 	}
 }
 
