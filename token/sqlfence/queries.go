@@ -65,7 +65,7 @@ var inBatch = `resource IN (?` + strings.Repeat(`, ?`, pruneBatchFences-1) + `)`
 func newQueries(s syntax) *queries {
 	// The time of a registered fence can be refreshInterval behind its last use, so it has an age of
 	// its own.
-	prunable := `token <= ? AND at < CASE WHEN registered = 0 THEN ` + s.ago + ` ELSE ` + s.ago + ` END`
+	prunable := `token BETWEEN 1 AND ? AND at < CASE WHEN registered = 0 THEN ` + s.ago + ` ELSE ` + s.ago + ` END`
 	return &queries{
 		// One statement, so that a prune cannot come between the fence and the floor. With max, it
 		// returns a row even if there is no fence.

@@ -315,7 +315,10 @@ func TestGuard_CorruptFence(t *testing.T) {
 func TestSchema_RejectsInvalidTokens(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
 		f := newFixture(t, tgt, sqlfence.Config{})
-		values := []string{"-5", "0", "NULL", "9223372036854775808"}
+		values := []string{"NULL", "9223372036854775808"}
+		if tgt.dialect != sqlfence.PostgreSQL { // where TestGuard_CorruptFence covers these
+			values = append(values, "-5", "0")
+		}
 		if tgt.dialect == sqlfence.SQLite {
 			values = append(values, "'ten'", "5.5") // PostgreSQL would round 5.5 to 6
 		}
