@@ -307,3 +307,31 @@ func TestGroup_BacklogElsewhereHoldsUpOnlyAcquires(t *testing.T) {
 		require.Len(t, results, calls)
 	})
 }
+
+// Overlapping tries keep their shared request alive after the first of them has given up.
+func TestGroup_OverloadDoesNotShedSharedRequest(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		groups := c.view().groups
+		groups[1].backlogSource.Store(1) // group 1 gets no credit
+		b.setFault(1, func(apply func(), _ func(error)) { time.AfterFunc(time.Millisecond, apply) })
+		metadata := WithMetadata(strings.Repeat("m", statemachine.MaxMetadataBytes))
+		for i := range 50 {
+			spawnAcquire(t.Context(), c, []string{fmt.Sprint("{", key1, "}", i)}, metadata)
+		}
+		try := func() <-chan error {
+			return spawn(func() error {
+				_, err := c.TryAcquire(t.Context(), key1, WithRequestID("job"))
+				return err
+			})
+		}
+		time.Sleep(time.Second)
+		first := try()
+		time.Sleep(c.responseTimeout() / 2)
+		try()
+		require.ErrorContains(t, <-first, "group 1 is overloaded")
+		last := try()
+
+		groups[1].inputs.Wake() // ends the overload
+		require.NoError(t, <-last)
+	})
+}
