@@ -541,7 +541,9 @@ func TestDeadlock_NestedRequest(t *testing.T) {
 		"downgrade":               {exclusive, shared, key2, nil, ErrWouldDeadlock, 0},
 		"remaining permits":       {WithPermits(2, 3), WithPermits(1, 3), key2, nil, nil, 0},
 		"excess permits":          {WithPermits(2, 3), WithPermits(2, 3), key2, nil, ErrWouldDeadlock, 0},
-		"other capacity":          {WithPermits(2, 3), WithPermits(2, 2), key2, nil, ErrModeMismatch, 0},
+		"lower capacity":          {WithPermits(2, 3), WithPermits(1, 2), key2, nil, ErrWouldDeadlock, 0},
+		"higher capacity":         {WithPermits(2, 3), WithPermits(2, 4), key2, nil, nil, 0},
+		"lock on a semaphore":     {WithPermits(2, 3), exclusive, key2, nil, ErrModeMismatch, 0},
 		"held by AcquireAll":      {exclusive, exclusive, key1, []string{key1, key2}, ErrWouldDeadlock, time.Second},
 		"reserved by AcquireAll":  {exclusive, exclusive, "{" + key2 + "}", []string{"{" + key2 + "}", key2}, ErrWouldDeadlock, time.Second},
 	} {

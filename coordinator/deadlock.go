@@ -89,7 +89,7 @@ func (r *request) checkSelfDeadlock() error {
 			if !s.hasKey(key) {
 				continue
 			}
-			if have.Capacity != want.Capacity {
+			if (have.Mode == ModeSemaphore) != (want.Mode == ModeSemaphore) {
 				continue // the request will not wait: the group rejects it with ErrModeMismatch
 			}
 			spare -= have.Permits

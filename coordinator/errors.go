@@ -58,8 +58,8 @@ var (
 	// A wrapper that does not embed its parent context can hide WithoutCancel, so call WithoutCancel last.
 	ErrWouldDeadlock = errors.New("deadlock")
 
-	// ErrModeMismatch means that a key was used both as a semaphore and as a lock, or with two
-	// different capacities. The message names both uses.
+	// ErrModeMismatch means that a key was used both as a semaphore and as a lock.
+	// The message names both uses.
 	ErrModeMismatch = errors.New("mode mismatch")
 
 	// ErrRevoked means that Coordinator.Revoke ended the lease or the waiting request.
@@ -367,7 +367,7 @@ func rejectionError(e session.Rejected) error {
 		return quotaError(e.Quota)
 	case statemachine.RejectedMismatch:
 		if m := e.Mismatch; m != nil {
-			return fmt.Errorf("%w: key %q is in use as %v, but was requested as %v: use the same mode and capacity, or another key",
+			return fmt.Errorf("%w: key %q is in use as %v, but was requested as %v: use the same mode, or another key",
 				ErrModeMismatch, truncate(m.Key), accessOf(m.InUse), accessOf(m.Requested))
 		}
 	case statemachine.RejectedExhausted:

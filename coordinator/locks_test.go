@@ -123,15 +123,29 @@ func TestPermits_LargeRequestIsNotStarved(t *testing.T) {
 	})
 }
 
+func TestPermits_CapacityChangesWhileInUse(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		_, n := r.setup(t, 1, oneGroup)
+		old := n.Acquire(t, "key", coordinator.WithPermits(4, 4))
+		n.Acquire(t, "key", coordinator.WithPermits(3, 8))
+		small := enqueue(t, n, "key", coordinator.WithPermits(1, 4))
+		large := enqueue(t, n, "key", coordinator.WithPermits(1, 8))
+		large.RequireBlocked() // it fits, but is not first
+
+		harness.Release(t, old)
+		require.Less(t, small.Lease().Token(), large.Lease().Token())
+		requireLocked(t, n, "key", coordinator.WithPermits(4, 8))
+	})
+}
+
 func TestPermits_Mismatch(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		_, n := r.setup(t, 1)
 		const semaphore = "semaphore (2 of 5 permits)"
 		modes := map[string]options{
-			"exclusive":                  nil,
-			"shared":                     {coordinator.WithShared()},
-			semaphore:                    {coordinator.WithPermits(2, 5)},
-			"semaphore (1 of 3 permits)": {coordinator.WithPermits(1, 3)},
+			"exclusive": nil,
+			"shared":    {coordinator.WithShared()},
+			semaphore:   {coordinator.WithPermits(2, 5)},
 		}
 		for inUse := range modes {
 			lease := n.Acquire(t, "key", modes[inUse]...) // a free key accepts any mode

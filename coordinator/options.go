@@ -85,8 +85,9 @@ func WithSharedKeys(keys ...string) AcquireOption {
 // permits, where 1 ≤ n ≤ capacity < 2³¹. Requests are granted in FIFO order, so small
 // requests cannot starve a large one. It cannot be combined with [WithShared].
 //
-// While a key is in use, all requests for it must have the same capacity. Other requests,
-// including exclusive and shared ones, fail with [ErrModeMismatch].
+// A request waits until its permits and those of the holders fit within its own capacity, so a
+// rollout can change the capacity of a key that is in use. While a key is in use as a semaphore,
+// exclusive and shared requests for it fail with [ErrModeMismatch].
 //
 // A semaphore's tokens are not write fences. Its holders have different tokens, so a guard
 // would reject all but the newest.

@@ -77,6 +77,10 @@ const (
 	Semaphore Mode = 3 // holders whose permits fit within the capacity
 )
 
+// sharesQueueWith reports whether one key can have requests of both modes. A key is either a lock or
+// a semaphore for as long as it is in use.
+func (m Mode) sharesQueueWith(other Mode) bool { return (m == Semaphore) == (other == Semaphore) }
+
 // Access describes how a request uses a key. Permits and Capacity are zero unless
 // Mode is Semaphore.
 type Access struct {
@@ -126,7 +130,7 @@ type Acquire struct {
 // Options holds the uncommon fields of a request.
 type Options struct {
 	// Permits and Capacity are set if and only if all claims have the mode Semaphore.
-	// All requests for a key must have the same Capacity.
+	// A request is granted only if its permits and the holders' fit within its own Capacity.
 	Permits, Capacity uint32
 	// MinHold keeps the claims in place until this long after the grant, unless the
 	// lease ends by Cancel.

@@ -113,7 +113,7 @@ func (m *Machine) availability(c Acquire) (free, full bool, mismatch *Mismatch) 
 			continue
 		}
 		access := Access{claim.Mode, c.Permits, c.Capacity}
-		if front.access().Capacity != c.Capacity {
+		if !front.mode.sharesQueueWith(claim.Mode) {
 			return false, false, &Mismatch{claim.Key, front.access(), access}
 		}
 		if front.waiters > 0 || !m.holderSet(front).allows(access) {

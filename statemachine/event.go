@@ -92,7 +92,7 @@ type CommandRejected struct {
 	Denial Denial         `cbor:"9,keyasint,omitzero"` // set for RejectedDenied
 }
 
-// Mismatch describes a request whose capacity differs from that of a key in use.
+// Mismatch describes a request for a lock on a key that is in use as a semaphore, or the reverse.
 type Mismatch struct {
 	Key       string `cbor:"1,keyasint,omitzero"`
 	InUse     Access `cbor:"2,keyasint,omitzero"`
@@ -125,7 +125,7 @@ const (
 	// RejectedNoSession means that the request could not be sent because of a
 	// SessionRejected event. The machine itself never reports it.
 	RejectedNoSession
-	// RejectedMismatch means that a key is in use with another Options.Capacity.
+	// RejectedMismatch means that a key is used both as a lock and as a semaphore.
 	RejectedMismatch
 	// RejectedDenied means that a member has replaced the request with [Deny].
 	RejectedDenied

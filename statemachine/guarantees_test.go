@@ -81,7 +81,7 @@ func (h history) observe(requests arrivals, e Event) Acquire {
 	return h[id]
 }
 
-// G1: a key has one writer, only readers, or permits within its capacity.
+// G1: a key has one writer, only readers, or permits within the capacity of its newest holder.
 func TestMachine_MutualExclusion(t *testing.T) {
 	holder := make(map[string][]LeaseID)
 	live := make(history)
@@ -96,7 +96,7 @@ func TestMachine_MutualExclusion(t *testing.T) {
 					permits := a.Permits
 					for _, other := range holder[c.Key] {
 						permits += live[other].Permits
-						if c.Mode == Exclusive || !slices.Contains(live[other].Claims, c) || permits > live[other].Capacity {
+						if c.Mode == Exclusive || !slices.Contains(live[other].Claims, c) || permits > a.Capacity {
 							t.Errorf("%v is granted %q, which %v holds", e.Lease, c.Key, other)
 						}
 					}

@@ -373,7 +373,7 @@ func (c *checker) holders(front *queueEntry) error {
 	for e := front; e != nil; e = e.next {
 		allowed := h.allows(e.access()) && (e == front || e.prev == h.last)
 		switch {
-		case e.access().Capacity != front.access().Capacity || e.isHeld() && !allowed:
+		case !front.mode.sharesQueueWith(e.mode) || e.isHeld() && !allowed:
 			return violated(1, "key %q: %v conflicts with earlier requests", e.name, e.request.id())
 		case e.isHeld():
 			h = holderSet{e, h.count + 1, h.weight + e.weight()}

@@ -465,7 +465,7 @@ func (m *model) holders(key string) (list []Holder) {
 
 func (m *model) mismatch(c Acquire) *Mismatch {
 	for _, claim := range c.Claims {
-		if r := m.find(func(r modelRequest) bool { return r.Capacity != c.Capacity && r.claims(claim.Key) }); r != nil {
+		if r := m.find(func(r modelRequest) bool { return (r.Capacity > 0) != (c.Capacity > 0) && r.claims(claim.Key) }); r != nil {
 			return &Mismatch{claim.Key, r.access(claim.Key), Access{claim.Mode, c.Permits, c.Capacity}}
 		}
 	}

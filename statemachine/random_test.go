@@ -299,7 +299,7 @@ func (g *generator) acquire(s *sender, many bool) Acquire {
 	switch g.rng.Intn(5) {
 	case 0:
 		letters, modes = semaphoreKeys, []Mode{Semaphore}
-		a.Permits, a.Capacity = uint32(1+g.rng.Intn(3)), uint32(4+g.rng.Intn(10)/9)
+		a.Permits, a.Capacity = uint32(1+g.rng.Intn(3)), uint32(3+g.rng.Intn(4))
 	case 1, 2:
 		modes = []Mode{Exclusive, Shared, Shared, Shared}
 	}

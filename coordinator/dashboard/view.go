@@ -473,6 +473,7 @@ func (d *Dashboard) key(k coordinator.KeyInfo, at time.Time) keyRow {
 	}
 	for _, h := range slices.Concat(k.Holders, k.Delayed) {
 		row.PermitsUsed += h.Access.Permits
+		row.Capacity = max(row.Capacity, h.Access.Capacity) // they differ during a rollout
 		if h.Revoked && (h.Delay == 0 || isDetached(h)) {
 			row.State = "revoked"
 		}

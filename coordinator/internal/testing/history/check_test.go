@@ -168,7 +168,7 @@ func TestCheck_LockFeatures(t *testing.T) {
 	}
 	readers := func() records { return join(held(1, 9, 1, shared), held(2, 3, 2, shared), held(10, 11, 3, exclusive)) }
 	semaphore := func() records {
-		return join(held(1, 9, 1, permits(1, 3)), held(2, 3, 2, permits(2, 3)), held(4, 5, 3, permits(2, 3)), held(10, 11, 4, permits(5, 5)))
+		return join(held(1, 9, 1, permits(1, 3)), held(2, 3, 2, permits(3, 4)), held(4, 5, 3, permits(2, 3)), held(10, 11, 4, permits(5, 5)))
 	}
 	for name, row := range map[string]struct {
 		valid   records
@@ -179,7 +179,7 @@ func TestCheck_LockFeatures(t *testing.T) {
 		"reader during a write":      {readers(), func(h records) { h[0].Access = nil }, "held by 1,"},
 		"readers out of token order": {readers(), func(h records) { h[0].Call, h[0].Return = 3, 3 }, "lower token"},
 		"too many permits":           {semaphore(), func(h records) { h[3].Call, h[3].Return = 6, 6 }, "held by 1 and 2,"},
-		"different capacity":         {semaphore(), func(h records) { h[2].Access[0].Capacity = 4 }, "2 of 4 permits"},
+		"beyond its own capacity":    {semaphore(), func(h records) { h[4].Access[0].Capacity = 2 }, "2 of 2 permits"},
 		"reader on a semaphore":      {semaphore(), func(h records) { h[2].Access[0] = shared }, "shared"},
 		"mixed request": { // gets "k" before the other reader, but returns after it
 			with(join(held(5, 9, 1, shared, exclusive), held(2, 3, 2, shared)), func(h records) { h[0].Call = 1 }),

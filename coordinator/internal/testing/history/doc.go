@@ -20,7 +20,7 @@
 // The labels G1, G2 and so on refer to docs/guarantees.md.
 //
 //   - A key has one exclusive holder, or only shared holders, or semaphore holders
-//     whose permits fit in their common capacity (G1).
+//     whose permits fit in the capacity of the newest (G1).
 //   - A key's tokens increase with each grant, in every mode (G2).
 //   - A lease holds its key at least until it last reported being held (G3).
 //   - A lease that is not released holds its key for as long as [Lease.Remaining]

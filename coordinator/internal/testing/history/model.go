@@ -28,7 +28,7 @@ type holder struct {
 func (k keyState) allows(a coordinator.Access) bool {
 	free := a.Capacity
 	for _, h := range k.holders {
-		if a.Mode == coordinator.ModeExclusive || h.Mode != a.Mode || h.Capacity != a.Capacity {
+		if a.Mode == coordinator.ModeExclusive || h.Mode != a.Mode {
 			return false
 		}
 		free -= h.Permits

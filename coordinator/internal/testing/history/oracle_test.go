@@ -33,17 +33,17 @@ type claim struct {
 	token token.Token
 }
 
-// compatible reports whether the holders of key may coexist.
-func (o oracle) compatible(key string) bool {
-	count, permits, last := 0, 0, coordinator.Access{}
-	kinds := map[coordinator.Access]bool{}
+// compatible reports whether the holders of key may coexist, after a grant with the access newest.
+func (o oracle) compatible(key string, newest coordinator.Access) bool {
+	count, permits := 0, 0
+	modes := map[coordinator.Mode]bool{}
 	for c, a := range o.holders {
 		if c.key == key {
-			count, permits, last = count+1, permits+a.Permits, a
-			kinds[coordinator.Access{Mode: a.Mode, Capacity: a.Capacity}] = true
+			count, permits = count+1, permits+a.Permits
+			modes[a.Mode] = true
 		}
 	}
-	return count == 1 || len(kinds) == 1 && last != exclusive && permits <= last.Capacity
+	return count == 1 || len(modes) == 1 && newest != exclusive && permits <= newest.Capacity
 }
 
 // linearizable reports whether some order of the remaining records is valid.
@@ -80,7 +80,7 @@ func (o oracle) step(r history.Record) []oracle {
 		}
 		for i, key := range r.Keys {
 			next.holders[claim{key, r.Tokens[i]}], next.last[key] = r.Access[i], r.Tokens[i]
-			if !next.compatible(key) || r.Tokens[i] <= o.last[key] {
+			if !next.compatible(key, r.Access[i]) || r.Tokens[i] <= o.last[key] {
 				return nil
 			}
 		}

@@ -18,11 +18,11 @@ const revocable = "revocable"
 
 // randomFeatures picks the keys, lock modes and delays of a request.
 func (w *Worker) randomFeatures(set []string) (keys []string, opts []coordinator.AcquireOption) {
-	const capacity = 4
 	keys = w.subset(set)
 	switch n := w.Rand.IntN(100); {
 	case n < 20:
 		keys = w.subset(w.Keys.semaphores)
+		capacity := Pick(w.Rand, 3, 4, 4, 8) // as during a rollout that changes it
 		opts = append(opts, coordinator.WithPermits(Pick(w.Rand, 1, 1, 2, 3, capacity), capacity))
 	case n < 45:
 		opts = append(opts, coordinator.WithShared())
