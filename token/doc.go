@@ -19,9 +19,9 @@
 //
 // It is the value of a counter that increases with every request that a Raft group accepts. Before
 // each request, the counter also skips ahead to the number of microseconds since 2026; see [At]. A
-// cluster that has lost its data therefore does not repeat tokens, and all groups and clusters issue
-// similar tokens at the same time. Even a first token has 14 or more digits, and does not fit in 32
-// bits.
+// cluster that has lost its data therefore does not repeat tokens, and all groups and clusters
+// issue similar tokens at the same time. Even a first token has 14 or more digits, and does not fit
+// in 32 bits.
 //
 // A request gets its token when it joins the key's queue. A lease that was granted after waiting
 // for an hour thus has a token that is an hour old.

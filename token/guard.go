@@ -33,8 +33,8 @@ type fence struct {
 // NewGuard returns an empty Guard.
 func NewGuard() *Guard { return new(Guard) }
 
-// Accept raises the fence of each exclusive key of lease to the key's token. It blocks while a
-// read or write of one of those resources is running.
+// Accept raises the fence of each exclusive key of lease to the key's token. It blocks while a read
+// or write of one of those resources is running.
 //
 // It returns a [*StaleError] if a token is below its fence. It returns [ErrInvalid] if lease is
 // invalid, is shared or of a semaphore, or has an idempotency key. On error no fence is changed.
@@ -51,17 +51,15 @@ func (g *Guard) AcceptStrict(lease Lease) error {
 	return g.run(lease, greater, func() error { return nil })
 }
 
-// Do atomically raises the fences of lease and calls write, returning its
-// error. If [Guard.Accept] would reject the lease, Do returns that error
-// without calling write. It returns [ErrInvalid] if write is nil.
-// The shared keys of a lease set are not checked.
+// Do atomically raises the fences of lease and calls write, returning its error. If [Guard.Accept]
+// would reject the lease, Do returns that error without calling write. It returns [ErrInvalid] if
+// write is nil. The shared keys of a lease set are not checked.
 //
-// Calls for the same resource are serialized, so write deadlocks if it calls any
-// method other than Highest for that resource. To write several resources, pass a lease set
-// instead of nesting calls.
+// Calls for the same resource are serialized, so write deadlocks if it calls any method other than
+// Highest for that resource. To write several resources, pass a lease set instead of nesting calls.
 //
-// The fences stay raised if write fails or panics. Otherwise a stale holder could
-// overwrite the part that was applied. The caller may retry with the same lease.
+// The fences stay raised if write fails or panics. Otherwise a stale holder could overwrite the
+// part that was applied. The caller may retry with the same lease.
 func (g *Guard) Do(lease Lease, write func() error) error {
 	return g.run(lease, atLeast, write)
 }
@@ -72,10 +70,9 @@ func (g *Guard) DoStrict(lease Lease, write func() error) error {
 	return g.run(lease, greater, write)
 }
 
-// Read atomically checks the token of each key of lease against its fence and calls read,
-// returning its error. It is for holders of a shared lease and does not raise a
-// fence, so a stale writer can still write between two calls. It fails like [Guard.Do],
-// but accepts a lease of any mode.
+// Read atomically checks the token of each key of lease against its fence and calls read, returning
+// its error. It is for holders of a shared lease and does not raise a fence, so a stale writer can
+// still write between two calls. It fails like [Guard.Do], but accepts a lease of any mode.
 //
 // Reads of a resource run concurrently with each other, but wait for and block
 // writes. The read function must not modify the resource, and may deadlock if it

@@ -7,11 +7,10 @@
 //		})
 //	}
 //
-// The suite compares the guard with a sequential model of the rules in package
-// token. It covers token comparison, input validation, idempotency keys, shared
-// reads, failed writes and restarts, using scripted and random calls. Concurrent
-// histories are checked for linearizability with Porcupine. Hooks in [Options] add
-// tests of pruning and of overlapping transactions.
+// The suite compares the guard with a sequential model of the rules in package token. It covers
+// token comparison, input validation, idempotency keys, shared reads, failed writes and restarts,
+// using scripted and random calls. Concurrent histories are checked for linearizability with
+// Porcupine. Hooks in [Options] add tests of pruning and of overlapping transactions.
 //
 // A failure prints the recent calls and the seed. The seed reproduces the calls,
 // but not the scheduling of concurrent ones.
@@ -84,15 +83,15 @@ type Options struct {
 	// called concurrently with a method of g. If nil, the restart tests are skipped.
 	Reopen func(t *testing.T, g Guard) Guard
 	// Prune prunes as many fences as g allows, however recently they were used, and keeps the
-	// receipts. A pruned resource then has a floor as its fence, which it may share with others. The
-	// suite uses tokens that [token.At] dates to the start of 2026, and [token.Max], which must not
-	// become a floor. Prune is called on the test's goroutine, sometimes while writes run. If nil, the
-	// pruning tests are skipped.
+	// receipts. A pruned resource then has a floor as its fence, which it may share with others.
+	// The suite uses tokens that [token.At] dates to the start of 2026, and [token.Max], which must
+	// not become a floor. Prune is called on the test's goroutine, sometimes while writes run. If
+	// nil, the pruning tests are skipped.
 	Prune func(t *testing.T, g Guard)
-	// Transact calls fn in a transaction of the given form that is fenced by w, and commits unless fn
-	// fails. It must retry conflicts until ctx is done, and may call fn again to do so. It treats stale
-	// tokens and idempotency keys as Guard.Append does, but the receipt's Value is ignored. It must be
-	// safe for concurrent use. If nil, the transaction tests are skipped.
+	// Transact calls fn in a transaction of the given form that is fenced by w, and commits unless
+	// fn fails. It must retry conflicts until ctx is done, and may call fn again to do so. It
+	// treats stale tokens and idempotency keys as Guard.Append does, but the receipt's Value is
+	// ignored. It must be safe for concurrent use. If nil, the transaction tests are skipped.
 	//
 	// A transaction that takes a minute fails the test as deadlocked or starved.
 	Transact func(ctx context.Context, g Guard, form Form, w token.Write, fn func(Tx) error) (token.Receipt, error)

@@ -8,7 +8,8 @@ import (
 )
 
 // The model knows nothing of floors. If a guard has only one resource, its floor is that resource's
-// last pruned fence, so pruning must change no result. Tests with several resources bypass the model.
+// last pruned fence, so pruning must change no result. Tests with several resources bypass the
+// model.
 
 func (t *fixture) prune() {
 	t.Helper()
@@ -47,7 +48,8 @@ func testReopenKeepsFloor(t *fixture) {
 	t.append(on("list", 6, ""), written)
 }
 
-// A replay succeeds even with a stale token. That token must not become the fence of a pruned resource.
+// A replay succeeds even with a stale token. That token must not become the fence of a pruned
+// resource.
 func testReplayKeepsFloor(t *fixture) {
 	t.append(on("list", 3, "bill"), written)
 	t.append(on("list", 5, ""), written)
@@ -59,7 +61,8 @@ func testReplayKeepsFloor(t *fixture) {
 // manyResources is enough for some resources to share a floor in a guard that has a few hundred.
 const manyResources = 64
 
-// A floor that resources share must be the highest of their fences, in whatever order they are pruned.
+// A floor that resources share must be the highest of their fences, in whatever order they are
+// pruned.
 func testPruneSharedFloor(t *fixture) {
 	var writes []token.Write
 	for i, n := range newGenerator(t).Perm(manyResources) {

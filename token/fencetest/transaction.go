@@ -77,8 +77,8 @@ func (x *transaction) String() string {
 	return fmt.Sprintf("%s transaction on %q with token %s", x.form, x.write.Resource, x.write.Token)
 }
 
-// begin starts a transaction in a new goroutine. The transaction creates its list, calls body unless
-// that is nil, and commits. Any goroutine may call begin.
+// begin starts a transaction in a new goroutine. The transaction creates its list, calls body
+// unless that is nil, and commits. Any goroutine may call begin.
 func (t *fixture) begin(form Form, w token.Write, body func(context.Context, Tx) error) *transaction {
 	list := fmt.Sprintf("transaction %d", t.clock.Add(1))
 	x := &transaction{form: form, write: w, list: list, opened: newEvent(), ended: newEvent()}
@@ -121,8 +121,8 @@ func (t *fixture) finish(x *transaction, allowed ...effect) effect {
 	return got
 }
 
-// forEachTakeover calls test for each pair of forms, with the writes of a holder and its successor on
-// a new resource. The holder has already committed a transaction.
+// forEachTakeover calls test for each pair of forms, with the writes of a holder and its successor
+// on a new resource. The holder has already committed a transaction.
 func (t *fixture) forEachTakeover(test func(oldForm, newForm Form, oldWrite, newWrite token.Write)) {
 	for _, oldForm := range forms {
 		for _, newForm := range forms {
@@ -177,10 +177,11 @@ func testTakeoverAfterPrune(t *fixture) { t.checkTakeovers(t.prune) }
 // successor. Either the successor sees the old holder's write, or that write is rejected.
 //
 // This fails if concurrent transactions merely begin with a share lock on the fence. The successor
-// takes its snapshot, and waits for that lock. The old holder commits without changing the fence. The
-// successor therefore gets no conflict, and reads from a snapshot that lacks the write.
+// takes its snapshot, and waits for that lock. The old holder commits without changing the fence.
+// The successor therefore gets no conflict, and reads from a snapshot that lacks the write.
 func (t *fixture) checkTakeovers(beforeTakeover func()) {
-	// The old holder tries to commit either after the successor's commit, or between its read and commit.
+	// The old holder tries to commit either after the successor's commit, or between its read and
+	// commit.
 	for _, successorCommitsFirst := range []bool{true, false} {
 		t.forEachTakeover(func(oldForm, newForm Form, oldWrite, newWrite token.Write) {
 			takeover := newEvent()
@@ -216,8 +217,8 @@ func (t *fixture) checkTakeovers(beforeTakeover func()) {
 // The old holder's workers run until they are rejected. Each transaction stays open until the next
 // one has opened or is blocked, so the fence is always in use. The successor must still commit.
 //
-// This fails if a new share lock on the fence can overtake a successor that waits for the earlier ones.
-// It also fails if each commit of the old holder makes the waiting successor start again.
+// This fails if a new share lock on the fence can overtake a successor that waits for the earlier
+// ones. It also fails if each commit of the old holder makes the waiting successor start again.
 func testSuccessorIsNotStarved(t *fixture) {
 	const (
 		workers  = 3
@@ -229,8 +230,8 @@ func testSuccessorIsNotStarved(t *fixture) {
 		defer wg.Wait()
 		defer cancel()
 
-		// A single gap between two concurrent transactions would let a starved successor through, so
-		// they wait out a slow disk. An exclusive transaction always blocks the next one.
+		// A single gap between two concurrent transactions would let a starved successor through,
+		// so they wait out a slow disk. An exclusive transaction always blocks the next one.
 		maxWait := 5 * time.Second
 		if oldForm == Exclusive {
 			maxWait = blockedAfter
@@ -275,7 +276,8 @@ func testSuccessorIsNotStarved(t *fixture) {
 	})
 }
 
-// While one attempt is open, its holder or the successor starts another with the same idempotency key.
+// While one attempt is open, its holder or the successor starts another with the same idempotency
+// key.
 func testTransactionsWithSameKey(t *fixture) {
 	for _, sameHolder := range []bool{true, false} {
 		t.forEachTakeover(func(firstForm, secondForm Form, firstWrite, secondWrite token.Write) {

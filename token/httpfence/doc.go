@@ -1,8 +1,8 @@
 // Package httpfence checks fencing tokens on HTTP requests.
 //
-// [Guard] is middleware for your service. [Transport] adds a lease's token to a
-// client's requests. A Guard keeps one number for each resource, its fence, in a [Store]. That
-// is usually a [DiskStore]. [Guard.PruneFences] deletes the fences that are no longer used.
+// [Guard] is middleware for your service. [Transport] adds a lease's token to a client's requests.
+// A Guard keeps one number for each resource, its fence, in a [Store]. That is usually a
+// [DiskStore]. [Guard.PruneFences] deletes the fences that are no longer used.
 //
 // # Headers
 //

@@ -215,17 +215,17 @@ func (g *Guard) wrap(next http.Handler, check fenceCheck) http.Handler {
 	})
 }
 
-// Accept raises the fence of the lease's key to its token without writing. A new holder
-// calls it before reading. It blocks until the resource is free or ctx is done.
+// Accept raises the fence of the lease's key to its token without writing. A new holder calls it
+// before reading. It blocks until the resource is free or ctx is done.
 //
 // The key must be the name that [Config.Resource] returns, such as "/documents/7". If it is not,
 // pass a [token.Write] with that name. Otherwise Accept raises a fence that no request checks.
 //
-// It returns a [*token.StaleError] for a stale token, and [token.ErrInvalid] if lease
-// is invalid, is shared or of a semaphore, has several exclusive keys,
-// has an idempotency key or is rejected by [Config.Verify]. If ctx is
-// canceled, the error wraps [context.Canceled]. Other errors wrap [ErrUnavailable] and their
-// cause. After a cancellation or a store error, the fence may have been raised.
+// It returns a [*token.StaleError] for a stale token, and [token.ErrInvalid] if lease is invalid,
+// is shared or of a semaphore, has several exclusive keys, has an idempotency key or is rejected by
+// [Config.Verify]. If ctx is canceled, the error wraps [context.Canceled]. Other errors wrap
+// [ErrUnavailable] and their cause. After a cancellation or a store error, the fence may have been
+// raised.
 func (g *Guard) Accept(ctx context.Context, lease token.Lease) error {
 	w, err := guard.SingleWrite(lease)
 	if err != nil {
@@ -352,9 +352,9 @@ func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
 	return nil
 }
 
-// Highest returns the highest token accepted for resource. If the resource has no fence, it
-// returns the floor, which is zero until [Guard.PruneFences] raises it.
-// It does not wait for a running write. Store errors wrap [ErrUnavailable].
+// Highest returns the highest token accepted for resource. If the resource has no fence, it returns
+// the floor, which is zero until [Guard.PruneFences] raises it. It does not wait for a running
+// write. Store errors wrap [ErrUnavailable].
 func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
 	highest, _, err := g.store.Load(ctx, resource)
 	if err != nil {
@@ -363,8 +363,8 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 	return highest, nil
 }
 
-// PruneFences deletes the fences that have not been used for age, and returns their number, even
-// if it fails. Every check of a token uses a fence, and so does [Guard.Highest]. PruneFences blocks
+// PruneFences deletes the fences that have not been used for age, and returns their number, even if
+// it fails. Every check of a token uses a fence, and so does [Guard.Highest]. PruneFences blocks
 // until it has examined all fences or ctx is done. Requests continue meanwhile.
 //
 // The store keeps the highest deleted fence as its floor, which stands for the fence of every
@@ -373,8 +373,8 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 // become the floor.
 //
 // The floor can also reject a lease that has been held for longer than age, if its resource is new
-// or has been unused for that long. [token.StaleError.Pruned] is then set. Choose an age well
-// above the longest such pause, including outages of this service.
+// or has been unused for that long. [token.StaleError.Pruned] is then set. Choose an age well above
+// the longest such pause, including outages of this service.
 //
 // It returns [token.ErrInvalid] if age is below one millisecond. Other errors wrap
 // [context.Canceled] or [ErrUnavailable], and leave the store safe to use.

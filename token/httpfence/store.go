@@ -15,16 +15,15 @@ import (
 // Store holds the fence of each resource, which is the highest token that the guard has accepted
 // for it. [DiskStore] and [MemoryStore] implement it.
 //
-// A Store must be safe for concurrent use and must serve only one [Guard]. The
-// Guard serializes the calls for each resource, except for the Load made by
-// [Guard.Highest]. Prune may run at the same time as any call.
+// A Store must be safe for concurrent use and must serve only one [Guard]. The Guard serializes the
+// calls for each resource, except for the Load made by [Guard.Highest]. Prune may run at the same
+// time as any call.
 type Store interface {
 	// Load returns the fence of resource. If it has none, Load returns the floor and false. The
 	// floor is zero until Prune raises it.
 	//
-	// A durable store must not return
-	// a fence that a crash could still undo, because the guard runs a request with that token
-	// without calling Save.
+	// A durable store must not return a fence that a crash could still undo, because the guard runs
+	// a request with that token without calling Save.
 	Load(ctx context.Context, resource string) (fence token.Token, found bool, err error)
 	// Save sets the fence of resource. Only [Guard.ResetFence] lowers one. A durable store must
 	// persist the fence before returning nil. After an error, the resource has either its old
@@ -50,8 +49,8 @@ type storedFence struct {
 // prunable implements the rule of [Store.Prune]. Safety depends on neither condition, because the
 // floor rejects every token that the fence did. They keep the floor from rejecting a held lease.
 //
-// A leader may write with one token for months, so the guard loads its fence but never saves it.
-// If that fence were deleted along with newer ones, the floor would be above the leader's token.
+// A leader may write with one token for months, so the guard loads its fence but never saves it. If
+// that fence were deleted along with newer ones, the floor would be above the leader's token.
 //
 // A faulty client may have stored a token that the cluster will not reach for years. That blocks
 // one resource. As the floor, it would block every new one.
@@ -69,8 +68,8 @@ const DefaultMemoryMaxResources = 10_000
 // resources that are also in memory. The zero value is ready to use and must not be copied after
 // first use.
 type MemoryStore struct {
-	// MaxResources limits the number of resources. Further resources fail with ErrFull,
-	// until Guard.PruneFences makes room. The default is 10,000.
+	// MaxResources limits the number of resources. Further resources fail with ErrFull, until
+	// Guard.PruneFences makes room. The default is 10,000.
 	MaxResources int
 
 	mu     sync.Mutex

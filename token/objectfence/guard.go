@@ -36,9 +36,9 @@ type Config struct {
 // guards in different processes may share a store. Its methods block on the store
 // until their context is done.
 //
-// The key of a [token.Lease] names the resource. If you have only a token, pass a [token.Write].
-// A write returns [token.ErrInvalid] if the lease is shared or of a semaphore. So does any call
-// that would cover several keys of a lease set, because a store swaps one object at a time.
+// The key of a [token.Lease] names the resource. If you have only a token, pass a [token.Write]. A
+// write returns [token.ErrInvalid] if the lease is shared or of a semaphore. So does any call that
+// would cover several keys of a lease set, because a store swaps one object at a time.
 type Guard struct {
 	store   Store
 	maxKeys int
@@ -76,11 +76,11 @@ func New(config Config) (*Guard, error) {
 	return g, nil
 }
 
-// Accept raises the fence of the lease's key to its token without changing the content.
-// A new holder calls it before reading.
+// Accept raises the fence of the lease's key to its token without changing the content. A new
+// holder calls it before reading.
 //
-// It blocks and fails like [Guard.Do], and returns [token.ErrInvalid] if lease has an
-// idempotency key. It costs one Get, plus one PutIf if the fence changes.
+// It blocks and fails like [Guard.Do], and returns [token.ErrInvalid] if lease has an idempotency
+// key. It costs one Get, plus one PutIf if the fence changes.
 func (g *Guard) Accept(ctx context.Context, lease token.Lease) error {
 	w, err := guard.SingleWrite(lease)
 	if err != nil {
@@ -194,9 +194,9 @@ func (g *Guard) withCurrent(ctx context.Context, resource string, load func(cur 
 	return err
 }
 
-// Read is like [Guard.Current] but returns a [*token.StaleError] if the token of lease is below
-// the fence stored with the content. It is for holders of a shared lease and does
-// not raise the fence, so a stale writer can still write between two calls.
+// Read is like [Guard.Current] but returns a [*token.StaleError] if the token of lease is below the
+// fence stored with the content. It is for holders of a shared lease and does not raise the fence,
+// so a stale writer can still write between two calls.
 func (g *Guard) Read(ctx context.Context, lease token.Lease) (Content, error) {
 	w, err := guard.SingleRead(lease)
 	if err != nil {
@@ -235,10 +235,10 @@ type Update struct {
 // errSuperseded reports that the pointer changed after it was read.
 var errSuperseded = errors.New("pointer superseded")
 
-// Do atomically replaces the content of the lease's key with the result of change,
-// raises the fence to its token, and records its idempotency key if it has one. If the
-// key is already recorded, Do raises the fence if necessary and returns the
-// original receipt without calling change, even for a stale token.
+// Do atomically replaces the content of the lease's key with the result of change, raises the fence
+// to its token, and records its idempotency key if it has one. If the key is already recorded, Do
+// raises the fence if necessary and returns the original receipt without calling change, even for a
+// stale token.
 //
 // The change function receives a copy of the current content, or nil before the
 // first write. Do calls it again after each conflict until ctx is done, so it

@@ -16,10 +16,10 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Put atomically replaces the content of the lease's key with body, raises the fence to
-// its token, and records its idempotency key if it has one. The receipt's Value is the
-// hex SHA-256 hash of the content. If the key is already recorded, Put raises the
-// fence if necessary and returns the original receipt, even for a stale token.
+// Put atomically replaces the content of the lease's key with body, raises the fence to its token,
+// and records its idempotency key if it has one. The receipt's Value is the hex SHA-256 hash of the
+// content. If the key is already recorded, Put raises the fence if necessary and returns the
+// original receipt, even for a stale token.
 //
 // Put streams body, which may have any length, and reads it at most once. It checks
 // the token and the key both before the upload and when it commits. The upload

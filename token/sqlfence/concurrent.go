@@ -19,8 +19,8 @@ import (
 // 2. The last statement of a concurrent transaction takes a share lock on the registration, and the
 // transaction rolls back if that is gone. Whoever raises, resets or prunes the fence deletes the
 // registration in the same transaction, which waits for those locks. So a concurrent transaction
-// commits before the fence changes, or not at all. The lock comes last so that a successor's
-// raise waits only for commits, and not for a transaction that is long or paused.
+// commits before the fence changes, or not at all. The lock comes last so that a successor's raise
+// waits only for commits, and not for a transaction that is long or paused.
 //
 // 3. A transaction that deletes a registration must not read from an earlier snapshot. Suppose that
 // B calls Fence at repeatable read, and thereby takes its snapshot. A transaction of the old holder
@@ -54,9 +54,9 @@ const refreshInterval = time.Second
 //
 // Each transaction sees all that earlier holders committed, and cannot commit once a later holder
 // has raised the fence. Between transactions of the same lease, only the database's own isolation
-// applies: if two of them read and then write one row, they must lock that row, even if one of
-// them uses Do. Of several calls with one idempotency key, one runs fn, and the others wait for
-// its receipt.
+// applies: if two of them read and then write one row, they must lock that row, even if one of them
+// uses Do. Of several calls with one idempotency key, one runs fn, and the others wait for its
+// receipt.
 //
 // The first call of a lease commits the raised fence before it calls fn, so the fence stays raised
 // if fn fails. That call blocks while a transaction of Do or [Fence] holds the fence. Later calls

@@ -35,11 +35,10 @@ func (d Dialect) String() string {
 	return fmt.Sprintf("Dialect(%d)", uint8(d))
 }
 
-// Retryable reports whether err is a conflict with another transaction: a
-// serialization failure, a deadlock, a MySQL lock wait timeout, an SQLite busy
-// error, a snapshot that [Fence] finds too old, or [ErrContended]. The error may come from Fence,
-// another statement or the commit. Roll back, and run the whole transaction again after a short
-// delay.
+// Retryable reports whether err is a conflict with another transaction: a serialization failure, a
+// deadlock, a MySQL lock wait timeout, an SQLite busy error, a snapshot that [Fence] finds too old,
+// or [ErrContended]. The error may come from Fence, another statement or the commit. Roll back, and
+// run the whole transaction again after a short delay.
 func (d Dialect) Retryable(err error) bool {
 	db := d.database(0)
 	return errors.Is(err, ErrContended) || db != nil && isConflict(db, err)
@@ -52,11 +51,12 @@ func isConflict(db database, err error) bool {
 // database holds the behavior that differs between dialects.
 type database interface {
 	queries() *queries
-	// raise locks the resource's fence row until tx ends, creating it if necessary, and raises it to
-	// at least w.Token. It returns the previous state, or a conflict if the snapshot of tx is older
-	// than that. If w is stale, tx must not commit, because a new row may be below the floor.
+	// raise locks the resource's fence row until tx ends, creating it if necessary, and raises it
+	// to at least w.Token. It returns the previous state, or a conflict if the snapshot of tx is
+	// older than that. If w is stale, tx must not commit, because a new row may be below the floor.
 	raise(ctx context.Context, tx Conn, w token.Write) (previous fence, err error)
-	// mark returns a value that identifies the transaction, and sets the idle timeout if there is one.
+	// mark returns a value that identifies the transaction, and sets the idle timeout if there is
+	// one.
 	mark(ctx context.Context, tx Conn) (string, error)
 	// checkMark returns ErrTxDone if the transaction that was marked has ended.
 	checkMark(ctx context.Context, tx Conn, mark string) error

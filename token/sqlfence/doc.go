@@ -8,9 +8,8 @@
 //	}
 //
 // Each lock key has its own fence, so write a row only under one key. Transactions that call Fence
-// for one key take turns. For a native pgx transaction, use the nested module pgxfence. To
-// protect a single row without extra tables, see [RequireRowsAffected] and
-// [UpdateMySQL].
+// for one key take turns. For a native pgx transaction, use the nested module pgxfence. To protect
+// a single row without extra tables, see [RequireRowsAffected] and [UpdateMySQL].
 //
 // # Guard
 //

@@ -17,9 +17,9 @@ var (
 	// ErrCorrupt reports an invalid token or a missing floor in the guard's tables. Nothing was
 	// written.
 	ErrCorrupt = errors.New("sqlfence: corrupt row")
-	// ErrTxDone reports that the write function ended the guard's transaction, or
-	// ignored an error that ended it. The guard did not record a receipt, but anything the function
-	// committed remains. From [Fence], it reports that the transaction had ended before the call.
+	// ErrTxDone reports that the write function ended the guard's transaction, or ignored an error
+	// that ended it. The guard did not record a receipt, but anything the function committed
+	// remains. From [Fence], it reports that the transaction had ended before the call.
 	ErrTxDone = errors.New("sqlfence: transaction ended early")
 	// ErrNotWritten is returned by [RequireRowsAffected] and [UpdateMySQL] if no
 	// row was written.
@@ -28,8 +28,8 @@ var (
 	ErrSchema = errors.New("sqlfence: unsupported schema")
 )
 
-// decodeToken decodes a stored token. Its error does not wrap token.ErrInvalid,
-// which would blame the caller's arguments.
+// decodeToken decodes a stored token. Its error does not wrap token.ErrInvalid, which would blame
+// the caller's arguments.
 func decodeToken(source, resource string, column any) (token.Token, error) {
 	var t token.Token
 	if err := t.Scan(column); err != nil {
@@ -41,8 +41,8 @@ func decodeToken(source, resource string, column any) (token.Token, error) {
 	return t, nil
 }
 
-// missingTable matches the messages of SQLite, MySQL and PostgreSQL. It checks the
-// name, because an error code would also match the application's tables.
+// missingTable matches the messages of SQLite, MySQL and PostgreSQL. It checks the name, because an
+// error code would also match the application's tables.
 var missingTable = regexp.MustCompile(
 	`no such table: palisade_|palisade_\w+' doesn't exist|relation "palisade_\w+" does not exist`)
 

@@ -26,9 +26,9 @@ import (
 // to avoid deadlocks.
 //
 // After Fence, PostgreSQL ends the session if tx is idle for 30 seconds ([DefaultIdleTimeout])
-// between two statements, even if the lease is still held. That keeps a paused holder from
-// blocking the next one for ever. To allow more, set idle_in_transaction_session_timeout for the
-// role or the connection, or run this in tx:
+// between two statements, even if the lease is still held. That keeps a paused holder from blocking
+// the next one for ever. To allow more, set idle_in_transaction_session_timeout for the role or the
+// connection, or run this in tx:
 //
 //	SET LOCAL idle_in_transaction_session_timeout = '5min'
 //
@@ -45,8 +45,8 @@ import (
 // return a conflict, except at read committed on PostgreSQL. After the rollback, Fence then commits
 // the raised fence alone, so the retry succeeds. An earlier [Guard.Accept] avoids that conflict.
 //
-// For one key, Fence runs one statement on PostgreSQL, and a second if the key has no fence yet.
-// It runs two on SQLite, and up to seven on MySQL.
+// For one key, Fence runs one statement on PostgreSQL, and a second if the key has no fence yet. It
+// runs two on SQLite, and up to seven on MySQL.
 func Fence(ctx context.Context, tx *sql.Tx, d Dialect, lease token.Lease) error {
 	if tx == nil {
 		return fmt.Errorf("%w: tx is nil", token.ErrInvalid)
@@ -109,8 +109,9 @@ func restartAndRaise(ctx context.Context, db database, tx Conn, writes []token.W
 	return nil
 }
 
-// raiseUnlessCurrent is like raiseAlone, but does nothing if the lease has raised its fences already. The
-// conflict was then within the lease, and another update of the row would only cause more.
+// raiseUnlessCurrent is like raiseAlone, but does nothing if the lease has raised its fences
+// already. The conflict was then within the lease, and another update of the row would only cause
+// more.
 func raiseUnlessCurrent(ctx context.Context, db database, tx Conn, writes []token.Write) error {
 	for _, w := range writes {
 		current, err := loadFence(ctx, db, tx, w.Resource)
@@ -219,9 +220,9 @@ func raiseAlone(ctx context.Context, db database, tx Conn, writes []token.Write,
 	return nil
 }
 
-// raiseBeforeReads raises the fences in a transaction that goes on to read application data.
-// If those reads could miss a concurrent transaction of the previous holder, it
-// returns errPredecessorRegistered.
+// raiseBeforeReads raises the fences in a transaction that goes on to read application data. If
+// those reads could miss a concurrent transaction of the previous holder, it returns
+// errPredecessorRegistered.
 func raiseBeforeReads(ctx context.Context, db database, tx Conn, writes []token.Write, r rule) error {
 	for _, w := range writes {
 		previous, err := raiseChecked(ctx, db, tx, w, r)

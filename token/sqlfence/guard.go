@@ -37,12 +37,11 @@ type Config struct {
 	// share a resource at repeatable read or serializable. Zero means
 	// DefaultMaxAttempts.
 	MaxAttempts int
-	// IdleTimeout limits the time between statements of a guarded transaction. When
-	// it expires, PostgreSQL ends the session and rolls back, so that a paused
-	// holder cannot block the next one indefinitely. That also ends a healthy job, so raise it if
-	// yours waits that long inside a transaction. An existing nonzero
-	// idle_in_transaction_session_timeout takes precedence. The resolution is one
-	// millisecond, and zero means DefaultIdleTimeout. It must be zero for other
+	// IdleTimeout limits the time between statements of a guarded transaction. When it expires,
+	// PostgreSQL ends the session and rolls back, so that a paused holder cannot block the next one
+	// indefinitely. That also ends a healthy job, so raise it if yours waits that long inside a
+	// transaction. An existing nonzero idle_in_transaction_session_timeout takes precedence. The
+	// resolution is one millisecond, and zero means DefaultIdleTimeout. It must be zero for other
 	// dialects; see the package documentation for MySQL.
 	IdleTimeout time.Duration
 }
@@ -143,17 +142,17 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // then unchanged too, with one exception. If the previous holder has used DoConcurrent, or keeps
 // causing conflicts, Do may first commit the raise alone, as [Guard.Accept] does.
 //
-// Do runs up to two statements more than [Fence]. An idempotency key adds two for each lock key,
-// or three on MySQL.
+// Do runs up to two statements more than [Fence]. An idempotency key adds two for each lock key, or
+// three on MySQL.
 func (g *Guard[Tx]) Do(
 	ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) ([]byte, error),
 ) (token.Receipt, error) {
 	return g.do(ctx, lease, token.Write.CheckFence, fn)
 }
 
-// DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which
-// allows one write per lease. A failed write does not use up its token, unless the raise was
-// committed first, as described for Do.
+// DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which allows one write
+// per lease. A failed write does not use up its token, unless the raise was committed first, as
+// described for Do.
 func (g *Guard[Tx]) DoStrict(
 	ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) ([]byte, error),
 ) (token.Receipt, error) {
@@ -195,17 +194,17 @@ func (g *Guard[Tx]) ResetFence(ctx context.Context, r token.Reset) error {
 	})
 }
 
-// Read checks each key of lease against its fence, and calls fn in the same read-only
-// transaction. It is for holders of a shared lease and does not raise the fence,
-// so a stale writer can still write between two calls.
+// Read checks each key of lease against its fence, and calls fn in the same read-only transaction.
+// It is for holders of a shared lease and does not raise the fence, so a stale writer can still
+// write between two calls.
 //
 // The check and fn see one snapshot. Read does not lock the fence, and ignores
 // [Config.Isolation] and [Config.IdleTimeout]. It blocks writers only on SQLite
 // without a write-ahead log. The function fn must not write, commit or roll back,
 // and runs again after a conflict.
 //
-// Read returns a [*token.StaleError] if a token is below the fence, the error from fn,
-// or one of the errors of [Guard.Highest].
+// Read returns a [*token.StaleError] if a token is below the fence, the error from fn, or one of
+// the errors of [Guard.Highest].
 func (g *Guard[Tx]) Read(ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) error) error {
 	reads, err := token.ReadsOf(lease)
 	if err != nil {
@@ -246,8 +245,8 @@ func (g *Guard[Tx]) checkFences(ctx context.Context, c Conn, reads []token.Write
 // Highest returns the highest committed token for resource, or zero if there is none. After
 // [Guard.PruneFences], a resource without a fence may report the token of one that was pruned.
 //
-// Highest runs one query and does not lock the fence. Errors wrap
-// [token.ErrInvalid], [ErrCorrupt], [ErrContended] or a database error.
+// Highest runs one query and does not lock the fence. Errors wrap [token.ErrInvalid], [ErrCorrupt],
+// [ErrContended] or a database error.
 func (g *Guard[Tx]) Highest(ctx context.Context, resource string) (token.Token, error) {
 	if err := guard.ValidateResource(resource); err != nil {
 		return 0, err
@@ -388,8 +387,8 @@ func (g *Guard[Tx]) applyOnce(
 		return token.Receipt{}, fmt.Errorf("%w: value of %d bytes exceeds the limit of %d",
 			token.ErrInvalid, len(value), MaxValueBytes)
 	}
-	// If fn ended the transaction, or ignored an error that ended it, the locks are gone, and a newer
-	// holder may have written. We must not record a receipt and report success.
+	// If fn ended the transaction, or ignored an error that ended it, the locks are gone, and a
+	// newer holder may have written. We must not record a receipt and report success.
 	err = wrapTxDone(g.database.checkMark(ctx, tx, mark))
 	if errors.Is(err, ErrTxDone) && ctx.Err() == nil {
 		return token.Receipt{}, fmt.Errorf("%w; the write function must not commit, roll back or ignore an error, "+

@@ -85,12 +85,11 @@ func (mysql) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
 		return fence{}, err
 	}
 
-	// At repeatable read, a locking read returns the latest row, while plain reads use
-	// the transaction's snapshot. Suppose that this transaction takes its snapshot,
-	// another holder commits a write, and we then lock the fence. The token check
-	// passes, but the application would read data from before that write and overwrite
-	// it. Every write changes the revision, so check that the snapshot has the
-	// revision that we locked.
+	// At repeatable read, a locking read returns the latest row, while plain reads use the
+	// transaction's snapshot. Suppose that this transaction takes its snapshot, another holder
+	// commits a write, and we then lock the fence. The token check passes, but the application
+	// would read data from before that write and overwrite it. Every write changes the revision, so
+	// check that the snapshot has the revision that we locked.
 	current, err := queryRow(ctx, tx, snapshotQuery, []any{key, revision}, new(int))
 	if err != nil {
 		return fence{}, err

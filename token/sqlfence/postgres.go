@@ -40,7 +40,8 @@ WHERE resource = $1 AND token = $2 AND pg_try_advisory_xact_lock_shared(` + advi
 }()
 
 const (
-	// postgresSetTimeout sets a transaction-local idle timeout of $1 milliseconds, unless one is set.
+	// postgresSetTimeout sets a transaction-local idle timeout of $1 milliseconds, unless one is
+	// set.
 	postgresSetTimeout = `CASE WHEN current_setting('idle_in_transaction_session_timeout') = '0'
 THEN set_config('idle_in_transaction_session_timeout', $1, true) END`
 	postgresMark      = `SELECT txid_current()::text, ` + postgresSetTimeout
@@ -49,10 +50,11 @@ THEN set_config('idle_in_transaction_session_timeout', $1, true) END`
 	// postgresRaise never returns an old fence. If it has to wait for a writer, it then updates the
 	// new row at read committed, and fails with SQLSTATE 40001 at higher isolation levels.
 	//
-	// It updates the row even if the token is unchanged. Suppose that two transactions with the same
-	// token run at repeatable read. The second takes its snapshot and waits for the first one's row
-	// lock. If the first only locked the row, the second would continue with a snapshot that lacks
-	// the first one's writes. Because the row was updated, the second fails, and is retried.
+	// It updates the row even if the token is unchanged. Suppose that two transactions with the
+	// same token run at repeatable read. The second takes its snapshot and waits for the first
+	// one's row lock. If the first only locked the row, the second would continue with a snapshot
+	// that lacks the first one's writes. Because the row was updated, the second fails, and is
+	// retried.
 	//
 	// It must not search palisade_fence with a SELECT or an UPDATE. At serializable, those take a
 	// predicate lock on a page of the index, which conflicts with inserts of neighboring keys.
@@ -152,9 +154,8 @@ func (postgres) retryable(err error) bool {
 	return slices.Contains([]string{postgresSerializationFailure, postgresDeadlock}, sqlState(err))
 }
 
-// notCommitted matches the error classes raised by deferred constraints, triggers
-// and transaction conflicts. Other errors, such as a shutdown, can arrive after
-// the commit has succeeded.
+// notCommitted matches the error classes raised by deferred constraints, triggers and transaction
+// conflicts. Other errors, such as a shutdown, can arrive after the commit has succeeded.
 func (postgres) notCommitted(err error) bool {
 	const completionUnknown = "40003" // statement_completion_unknown
 	state := sqlState(err)

@@ -24,7 +24,8 @@ import (
 // single floor. Pruning would either never get its turn, or make all new keys wait behind it.
 
 const (
-	// floorBuckets is the number of rows in palisade_floor. It is part of the schema, as is the hash.
+	// floorBuckets is the number of rows in palisade_floor. It is part of the schema, as is the
+	// hash.
 	floorBuckets = 256
 	// pruneBatchFences is the most fences that one transaction deletes.
 	pruneBatchFences = 100
@@ -45,9 +46,9 @@ func bucketOf(resource string) int64 {
 //
 // A stale holder is still rejected afterwards, whatever the clocks say, because a resource without
 // a fence rejects tokens below those that were pruned. That can also reject a lease that is still
-// held, if it has gone for age without a committed write or [Guard.Accept], including the time
-// that it waited for its key. So choose an age well above that time, such as a week.
-// An age below one millisecond returns [token.ErrInvalid].
+// held, if it has gone for age without a committed write or [Guard.Accept], including the time that
+// it waited for its key. So choose an age well above that time, such as a week. An age below one
+// millisecond returns [token.ErrInvalid].
 //
 // A fence is kept if its token is above [token.At] for the time age ago, so that a token that was
 // never issued cannot block new keys. Fences that are locked are left for the next call. The fences
@@ -197,12 +198,12 @@ func fillArgs(resources []string, n int) []any {
 // PruneReceipts deletes receipts older than age, measured by the database's clock, and returns how
 // many it deleted, even on error. Receipts accumulate until they are pruned.
 //
-// A retry of a pruned operation is applied again unless its token is stale, so
-// age must exceed the longest retry period plus any forward clock jump. An age
-// below one millisecond returns [token.ErrInvalid].
+// A retry of a pruned operation is applied again unless its token is stale, so age must exceed the
+// longest retry period plus any forward clock jump. An age below one millisecond returns
+// [token.ErrInvalid].
 //
-// PruneReceipts deletes the oldest receipts first, in separate transactions of up to
-// [MaxPruneRows] rows, until it is finished or ctx is done.
+// PruneReceipts deletes the oldest receipts first, in separate transactions of up to [MaxPruneRows]
+// rows, until it is finished or ctx is done.
 func (g *Guard[Tx]) PruneReceipts(ctx context.Context, age time.Duration) (int64, error) {
 	milliseconds, err := pruneMilliseconds(age)
 	if err != nil {

@@ -63,8 +63,8 @@ var inBatch = `resource IN (?` + strings.Repeat(`, ?`, pruneBatchFences-1) + `)`
 
 // newQueries returns the statements that most dialects share. Each dialect sets the others.
 func newQueries(s syntax) *queries {
-	// The time of a registered fence can be refreshInterval behind its last use, so it has an age of
-	// its own.
+	// The time of a registered fence can be refreshInterval behind its last use, so it has an age
+	// of its own.
 	prunable := `token BETWEEN 1 AND ? AND at < CASE WHEN registered = 0 THEN ` + s.ago + ` ELSE ` + s.ago + ` END`
 	return &queries{
 		// One statement, so that a prune cannot come between the fence and the floor. With max, it

@@ -15,8 +15,8 @@ type sqlite struct{}
 //go:embed schema/sqlite.sql
 var sqliteSchema string
 
-// sqliteNow is the Unix time in milliseconds. Unlike unixepoch, julianday exists
-// in all supported versions; 2440587.5 is the Julian day of the Unix epoch.
+// sqliteNow is the Unix time in milliseconds. Unlike unixepoch, julianday exists in all supported
+// versions; 2440587.5 is the Julian day of the Unix epoch.
 const sqliteNow = `CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)`
 
 // A transaction starts with a write, to take the write lock before reading. If it read first, a
@@ -64,10 +64,10 @@ func (sqlite) checkMark(ctx context.Context, tx Conn, mark string) error {
 	return err
 }
 
-// checkActive returns ErrTxDone if SQLite has already rolled back tx. A savepoint
-// cannot show this, because it would start a new transaction. BEGIN fails inside a
-// transaction and leaves it intact. DEFERRED makes it a syntax error if the dialect
-// is wrong; on MySQL, a plain BEGIN would commit tx.
+// checkActive returns ErrTxDone if SQLite has already rolled back tx. A savepoint cannot show this,
+// because it would start a new transaction. BEGIN fails inside a transaction and leaves it intact.
+// DEFERRED makes it a syntax error if the dialect is wrong; on MySQL, a plain BEGIN would commit
+// tx.
 func (sqlite) checkActive(ctx context.Context, tx Conn) error {
 	if _, err := tx.Exec(ctx, `BEGIN DEFERRED`); err == nil {
 		return ErrTxDone
@@ -104,9 +104,8 @@ func (sqlite) retryable(err error) bool {
 	return code == codeBusy || code == codeLocked
 }
 
-// notCommitted matches errors that occur before the commit starts: a blocking
-// reader or a deferred constraint. After an I/O error, recovery may still
-// complete the commit.
+// notCommitted matches errors that occur before the commit starts: a blocking reader or a deferred
+// constraint. After an I/O error, recovery may still complete the commit.
 func (d sqlite) notCommitted(err error) bool {
 	return d.retryable(err) || sqliteCode(err) == codeConstraint
 }
