@@ -303,6 +303,9 @@ func (g *generator) acquire(s *sender, many bool) Acquire {
 	case 1, 2:
 		modes = []Mode{Exclusive, Shared, Shared, Shared}
 	}
+	if g.rng.Intn(50) == 0 { // so that locks and semaphores meet
+		letters = semaphoreKeys
+	}
 	for i := g.rng.Intn(len(letters)); i < len(letters) && len(a.Claims) < 4; i += 1 + g.rng.Intn(6) {
 		a.Claims = append(a.Claims, Claim{Key: letters[i : i+1], Mode: modes[g.rng.Intn(len(modes))]})
 	}
