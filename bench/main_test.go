@@ -145,18 +145,19 @@ func TestBench_Smoke(t *testing.T) {
 func TestBench_Clients(t *testing.T) {
 	out := t.TempDir()
 	require.NoError(t, bench(t.Context(), []string{
-		"-peers", "clients", "-only", "own-16,holders-250,spares", "-rounds", "1",
+		"-peers", "clients", "-only", "own-16,transfer-2-uniform,holders-250,spares", "-rounds", "1", "-long-rounds", "1",
 		"-for", "100ms", "-warm", "20ms", "-settle", "100ms", "-idle", "100ms", "-holders", "10",
 		"-dir", diskDir(t), "-out", out, "-cpuprofile", out,
 	}))
 	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
 	require.NoError(t, err)
-	for _, row := range []string{`own-16,pairs/s`, `holders-250,leases kept`, `spares,memory / that with clients`} {
+	for _, row := range []string{`own-16,pairs/s`, `transfer-2-uniform,longest wait \(ms\)`, `holders-250,leases kept`, `spares,memory / that with clients`} {
 		require.Regexp(t, row+`,clients,[0.]*[1-9]`, string(csv))
 	}
 	profiles, err := filepath.Glob(filepath.Join(out, "palisade-*.pprof"))
 	require.NoError(t, err)
-	require.Len(t, profiles, 3*driver.Members, "three clusters")
+	require.Len(t, profiles, 4*driver.Members, "four clusters")
+	require.FileExists(t, filepath.Join(out, "transfer.svg"))
 }
 
 // TestBench_Fenced checks that each kind of protection runs on a real server.

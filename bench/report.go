@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/bench/loadgen"
@@ -132,7 +134,7 @@ func commits(name string) series                  { return series{name, clients,
 const fullLoad = 1_000_000
 
 // Each target guards a figure in docs, or compares with the previous build.
-var targets = append([]target{
+var targets = slices.Concat([]target{
 	{text: "own-1: throughput / previous build", value: rate("own-1", palisade), by: rate("own-1", "previous"), limit: 0.9, atLeast: true},
 	{text: "own-256: throughput / previous build", value: rate("own-256", palisade), by: rate("own-256", "previous"), limit: 0.9, atLeast: true},
 	{text: "leader: failover / previous build", value: failover("leader", palisade), by: failover("leader", "previous"), limit: 1.1},
@@ -171,6 +173,8 @@ var targets = append([]target{
 	{text: "memory-all: MiB resident", value: series{"memory-all", clients, suite.PeakMemory}, limit: 1024},
 
 	// The advice of "Choosing Groups and Replicas" in docs/operations.md
+	{text: "own-16: throughput, default / 1 group", value: rate("own-16", palisade), by: rate("own-16", "groups-1"), limit: 0.85, atLeast: true},
+	{text: "many-16: throughput, default / 1 group", value: rate("many-16", palisade), by: rate("many-16", "groups-1"), limit: 0.65, atLeast: true},
 	{text: "hold-16: throughput, default / 1 group", value: rate("hold-16", palisade), by: rate("hold-16", "groups-1"), limit: 0.9, atLeast: true},
 	{text: "hold-256: throughput, default / 1 group", value: rate("hold-256", palisade), by: rate("hold-256", "groups-1"), limit: 0.9, atLeast: true},
 
@@ -181,7 +185,24 @@ var targets = append([]target{
 
 	// ReleaseAsync
 	{text: "throughput: async-1 / own-1", value: rate("async-1", palisade), by: rate("own-1", palisade), limit: 1.5, atLeast: true},
-}, noisyTargets()...)
+}, contentionTargets(), noisyTargets())
+
+// contentionTargets returns the targets of the transfer and hot workloads.
+func contentionTargets() []target {
+	var list []target
+	for _, w := range suite.ContentionWorkloads() {
+		speedup := 1.0
+		if strings.HasPrefix(w.Name, "transfer-8-") {
+			speedup = 2
+		}
+		p99 := func(system string) series { return series{w.Name, system, suite.AcquireP99} }
+		list = append(list,
+			target{text: w.Name + ": throughput / etcd", value: rate(w.Name, clients), by: rate(w.Name, "etcd"), limit: speedup, atLeast: true},
+			target{text: w.Name + ": acquire p99 / etcd", value: p99(clients), by: p99("etcd"), limit: 1},
+		)
+	}
+	return list
+}
 
 // allLeasesKept returns the target that every holder of a workload keeps its lease.
 func allLeasesKept(name string) target {

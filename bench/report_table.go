@@ -199,13 +199,14 @@ func (r *Results) writeVerdicts(w io.Writer) {
 // Ratios are computed within each round.
 func (r *Results) writeWorkload(w io.Writer, name string, systems []string) {
 	var others []string
-	if systems[0] == palisade {
+	ours := systems[0]
+	if ours == palisade || ours == clients {
 		others = systems[1:]
 	}
 	var t table
 	header := append([]string{""}, systems...)
 	for _, other := range others {
-		header = append(header, palisade+" / "+other)
+		header = append(header, ours+" / "+other)
 	}
 	t.row(header...)
 	for _, m := range suite.Metrics {
@@ -221,7 +222,7 @@ func (r *Results) writeWorkload(w io.Writer, name string, systems []string) {
 			line = append(line, formatSummary(r.Summary(name, system, m.Name)))
 		}
 		for _, other := range others {
-			line = append(line, formatSummary(loadgen.Ratio(rounds(palisade), rounds(other))))
+			line = append(line, formatSummary(loadgen.Ratio(rounds(ours), rounds(other))))
 		}
 		t.row(line...)
 	}

@@ -95,7 +95,9 @@ func TestChartsAndTargets_UseKnownMetrics(t *testing.T) {
 	for _, c := range Charts {
 		require.True(t, strings.HasSuffix(c.File, ".svg"))
 		for _, p := range c.panels {
-			checkSeries(t, p.workload, p.metric)
+			if p, ok := p.(bars); ok {
+				checkSeries(t, p.workload, p.metric)
+			}
 		}
 	}
 	for _, target := range targets {

@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/bench/driver"
@@ -23,6 +24,9 @@ type run struct {
 	base    string     // parent of the cluster directories
 	order   *rand.Rand // decides the order of the turns
 	results Results
+
+	planned        []*measurement // of all comparisons
+	progressLogged time.Time
 
 	clusters     map[clusterKey]*openCluster
 	failedToOpen map[clusterKey]bool
@@ -59,6 +63,7 @@ func (r *run) runAll(ctx context.Context) error {
 	r.recordEnvironment(start)
 	r.logf("seed %d", r.seed)
 	comparisons := r.planComparisons(r.installed())
+	r.planned = slices.Concat(comparisons...)
 	if err := r.measureMachine(); err != nil {
 		return err
 	}

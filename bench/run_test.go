@@ -238,3 +238,22 @@ func TestRun_OpenErrorNotRetried(t *testing.T) {
 	require.Len(t, p.opened, 1)
 	require.Equal(t, []Skip{{System: "fake", Reason: "open: no port", Failed: true}}, r.results.Skips)
 }
+
+func TestRun_TransferFailsWithoutExclusion(t *testing.T) {
+	r, stdout := newTestRun(t, "transfer-8-zipf0.99", &fakeDriver{name: "redis"})
+	runComparisons(t, r)
+	require.True(t, r.results.Failed())
+	require.Regexp(t, `FAILED: workers \d+ and \d+ held \S+ at the same time`, stdout.String())
+}
+
+func TestRun_Progress(t *testing.T) {
+	r, _ := newTestRun(t, "")
+	r.rounds = 9
+	r.trial.Duration = time.Second
+	r.planned = []*measurement{
+		{turns: 4, elapsed: 8 * time.Second}, // 6 more turns of 2 s
+		{turns: 1, stopped: true},
+		{}, // 10 turns of 1 s
+	}
+	require.Equal(t, "5 of 21 turns done, about 22s left", r.progress())
+}

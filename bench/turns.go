@@ -32,6 +32,9 @@ type measurement struct {
 	fastest float64
 	// stopped is set after an error. The measurement takes no further turns.
 	stopped bool
+	// turns counts the turns so far, and elapsed is their total time.
+	turns   int
+	elapsed time.Duration
 }
 
 // clusterKey identifies a cluster. Measurements with the same key share it.
@@ -127,15 +130,7 @@ func (r *run) compare(ctx context.Context, c comparison) {
 		return
 	}
 	r.closeClustersExcept(c)
-	// Round 0 is not recorded. It opens the connections, lets clients find the leader
-	// and shows which systems need longer turns.
-	first, last := 0, r.rounds
-	switch w := c[0].workload; {
-	case w.Exclusive:
-		first, last = 1, 1
-	case w.Long:
-		first, last = 1, r.longRounds
-	}
+	first, last := r.roundRange(c[0].workload)
 	for _, m := range c {
 		m.stopped = r.cluster(ctx, m) == nil
 	}
@@ -151,6 +146,20 @@ func (r *run) compare(ctx context.Context, c comparison) {
 	}
 }
 
+// roundRange returns the numbers of a workload's first and last rounds.
+func (r *run) roundRange(w suite.Workload) (first, last int) {
+	switch {
+	case w.Exclusive:
+		return 1, 1
+	case w.Long:
+		return 1, r.longRounds
+	default:
+		// Round 0 is not recorded. It opens the connections, lets clients find the leader
+		// and shows which systems need longer turns.
+		return 0, r.rounds
+	}
+}
+
 // takeTurn runs a measurement once and records the outcome.
 func (r *run) takeTurn(ctx context.Context, m *measurement, round int) {
 	cluster := r.cluster(ctx, m)
@@ -160,7 +169,11 @@ func (r *run) takeTurn(ctx context.Context, m *measurement, round int) {
 	}
 	t := m.stretch(r.trial)
 	t.Cluster, t.Round, t.Dir = cluster, round, r.base
+	r.logProgress(m)
+	start := time.Now()
 	values, err := m.workload.Measure(ctx, t)
+	m.turns++
+	m.elapsed += time.Since(start)
 	var unsupported *suite.UnsupportedError
 	switch {
 	case errors.As(err, &unsupported):

@@ -54,6 +54,9 @@ type Config struct {
 	Members int
 	// ClientProcesses is the number of Palisade clients that each have a process of their own; see Loader.
 	ClientProcesses int
+	// ClientPerWorker gives each worker of the clients and etcd drivers its own client, which uses
+	// the leader. The workers of ZooKeeper, Redis and PostgreSQL always have their own.
+	ClientPerWorker bool
 	// Delay is the time for which proxies hold back data between Palisade members, in each direction.
 	// Zero means no proxies.
 	Delay time.Duration

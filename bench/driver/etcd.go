@@ -9,7 +9,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -70,6 +69,11 @@ func (Etcd) Open(ctx context.Context, s Config) (Cluster, error) {
 	}
 	if err := c.open(ctx); err != nil {
 		return nil, errors.Join(err, c.Close())
+	}
+	if s.ClientPerWorker {
+		for i := range c.pools {
+			c.pools[i] = loadgen.NewPool(func(ctx context.Context) (loadgen.Locker, error) { return c.Dial(ctx, TTL) })
+		}
 	}
 	return c, nil
 }
@@ -295,7 +299,7 @@ func (s *etcdServer) Close() error {
 // etcdLocker implements loadgen.Locker with a dedicated session.
 type etcdLocker struct {
 	session *concurrency.Session
-	held    []func(context.Context) error // unlock functions
+	held    []*concurrency.Mutex
 }
 
 // newEtcdClient connects to a comma-separated list of members, with logging disabled.
@@ -333,18 +337,27 @@ func (l *etcdLocker) Acquire(ctx context.Context, keys []string) error {
 		if err := mutex.Lock(ctx); err != nil {
 			return err
 		}
-		l.held = append(l.held, mutex.Unlock)
+		l.held = append(l.held, mutex)
 	}
 	return nil
 }
 
+// Release deletes several keys in one transaction. Mutex.Unlock would need a commit for each.
 func (l *etcdLocker) Release(ctx context.Context) error {
-	var errs []error
-	for _, unlock := range slices.Backward(l.held) {
-		errs = append(errs, unlock(ctx))
+	held := l.held
+	l.held = nil
+	switch len(held) {
+	case 0:
+		return nil
+	case 1:
+		return held[0].Unlock(ctx)
 	}
-	l.held = l.held[:0]
-	return errors.Join(errs...)
+	var deletes []clientv3.Op
+	for _, mutex := range held {
+		deletes = append(deletes, clientv3.OpDelete(mutex.Key()))
+	}
+	_, err := l.session.Client().Txn(ctx).Then(deletes...).Commit()
+	return err
 }
 
 // Err implements Lease.

@@ -29,6 +29,10 @@ func (PalisadeClients) Open(ctx context.Context, s Config) (Cluster, error) {
 	}
 	c := &palisadeClientCluster{Stopper: members, Replacer: members, Counter: members, members: members}
 	for range Members {
+		if s.ClientPerWorker {
+			c.pools = append(c.pools, loadgen.NewPool(c.connectReady))
+			continue
+		}
 		client, err := connectPalisade(ctx, members.seeds(), members.clientTLS(), TTL)
 		if err == nil {
 			c.clients = append(c.clients, client)
@@ -76,6 +80,18 @@ func (c *palisadeClientCluster) Close() error {
 // Connect implements Connector.
 func (c *palisadeClientCluster) Connect(ctx context.Context) (loadgen.Locker, error) {
 	return c.Dial(ctx, TTL)
+}
+
+// connectReady is like Connect, but waits until the client is ready.
+func (c *palisadeClientCluster) connectReady(ctx context.Context) (loadgen.Locker, error) {
+	client, err := connectPalisade(ctx, c.members.seeds(), c.members.clientTLS(), TTL)
+	if err != nil {
+		return nil, err
+	}
+	if err := client.WaitReady(ctx); err != nil {
+		return nil, errors.Join(err, client.Close())
+	}
+	return &palisadeClientLocker{palisadeLocker{node: client}}, nil
 }
 
 // NewClient implements ClientServer.

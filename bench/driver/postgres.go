@@ -149,7 +149,8 @@ func initializePostgres(ctx context.Context, dir string) error {
 const (
 	postgresLock = `SELECT pg_advisory_lock(key) FROM
 		(SELECT hashtextextended(name, 0) AS key FROM unnest($1::text[]) AS name ORDER BY key) AS keys`
-	postgresUnlock = `SELECT pg_advisory_unlock_all()`
+	postgresLockOne = `SELECT pg_advisory_lock(hashtextextended($1, 0))`
+	postgresUnlock  = `SELECT pg_advisory_unlock_all()`
 )
 
 // postgresLocker implements loadgen.Locker with a dedicated connection.
@@ -170,6 +171,10 @@ func dialPostgres(ctx context.Context, address string, _ time.Duration) (loadgen
 }
 
 func (l *postgresLocker) Acquire(ctx context.Context, keys []string) error {
+	if len(keys) == 1 {
+		_, err := l.conn.Exec(ctx, postgresLockOne, keys[0])
+		return err
+	}
 	_, err := l.conn.Exec(ctx, postgresLock, keys)
 	return err
 }

@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"math"
+	"math/rand/v2"
 	"os/exec"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -21,7 +21,7 @@ import (
 // This file benchmarks redsync on one Redis server with "appendfsync always"
 // and one connection per worker. These locks are not replicated and have no
 // fencing tokens, so they serve only as a reference. Waiters do not queue; they
-// retry after 50 to 250 ms, redsync's default.
+// retry after 50 to 250 ms, redsync's default, or after redisSetBackoff if they want several keys.
 
 const redisProgram = "redis-server"
 
@@ -79,10 +79,22 @@ func dialRedis(ctx context.Context, address string, ttl time.Duration) (loadgen.
 	return &redisLocker{client: client, sync: redsync.New(goredis.NewPool(client)), ttl: ttl}, nil
 }
 
+// redisSetBackoff returns a random delay whose limit doubles from 2 to 32 ms. With redsync's
+// default, a worker would keep its first keys for 150 ms on average whenever the next one is taken,
+// even if that is released after 5 ms.
+func redisSetBackoff(tries int) time.Duration {
+	const maxDoublings = 5
+	return rand.N(time.Millisecond << min(tries, maxDoublings))
+}
+
 // Acquire locks the keys sequentially, retrying until ctx is done.
 func (l *redisLocker) Acquire(ctx context.Context, keys []string) error {
+	options := []redsync.Option{redsync.WithExpiry(l.ttl), redsync.WithTries(math.MaxInt32)}
+	if len(keys) > 1 {
+		options = append(options, redsync.WithRetryDelayFunc(redisSetBackoff))
+	}
 	for _, key := range keys {
-		mutex := l.sync.NewMutex(key, redsync.WithExpiry(l.ttl), redsync.WithTries(math.MaxInt32))
+		mutex := l.sync.NewMutex(key, options...)
 		if err := mutex.LockContext(ctx); err != nil {
 			return err
 		}
@@ -91,17 +103,30 @@ func (l *redisLocker) Acquire(ctx context.Context, keys []string) error {
 	return nil
 }
 
+// redisUnlock deletes the keys that still have the given values, and returns their number.
+var redisUnlock = goredis9.NewScript(`
+	local deleted = 0
+	for i, key in ipairs(KEYS) do
+		if redis.call("GET", key) == ARGV[i] then
+			deleted = deleted + redis.call("DEL", key)
+		end
+	end
+	return deleted`)
+
+// Release deletes all keys in one call. Mutex.Unlock would need a sync for each.
 func (l *redisLocker) Release(ctx context.Context) error {
-	var errs []error
-	for _, mutex := range slices.Backward(l.held) {
-		ok, err := mutex.UnlockContext(ctx)
-		if err == nil && !ok {
-			err = errors.New("lock no longer held")
-		}
-		errs = append(errs, err)
+	var keys []string
+	var values []any
+	for _, mutex := range l.held {
+		keys = append(keys, mutex.Name())
+		values = append(values, mutex.Value())
 	}
 	l.held = l.held[:0]
-	return errors.Join(errs...)
+	deleted, err := redisUnlock.Run(ctx, l.client, keys, values...).Int()
+	if err == nil && deleted < len(keys) {
+		return errors.New("lock no longer held")
+	}
+	return err
 }
 
 func (l *redisLocker) Close() error { return l.client.Close() }

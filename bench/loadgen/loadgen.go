@@ -31,6 +31,8 @@ const (
 	Many
 	// Listed makes all workers acquire all keys of Plan.List at once.
 	Listed
+	// Accounts makes each worker acquire Plan.SetSize random keys out of AccountCount at once.
+	Accounts
 )
 
 const keysPerWorker = 16
@@ -45,6 +47,10 @@ type Plan struct {
 	Prefix string
 	// List holds the keys of Listed.
 	List []string
+	// SetSize and Skew apply to Accounts. The nth most popular key is drawn with a probability
+	// proportional to 1/n^Skew, so a Skew of 0 is uniform.
+	SetSize int
+	Skew    float64
 	// Pairs are counted for Duration, starting after Warmup.
 	Warmup, Duration time.Duration
 	// Iterations limits the attempts per worker. Zero means no limit.
@@ -65,6 +71,10 @@ type Plan struct {
 	IgnoreErrors bool
 	// RecordGrants fills in Result.Grants.
 	RecordGrants bool
+	// Contended fills in Result.Holds, and adds to Result.Acquire the waits of the pairs that are
+	// unfinished when the time is up. Without those, a system that starves some workers would
+	// report only the short waits of the others.
+	Contended bool
 }
 
 // keys returns a function that selects a worker's keys for each iteration.
@@ -72,6 +82,9 @@ func (p Plan) keys(worker int) func(iteration int) []string {
 	if p.Keys == One {
 		one := []string{p.Prefix}
 		return func(int) []string { return one }
+	}
+	if p.Keys == Accounts {
+		return p.accounts(worker)
 	}
 	if p.Keys == Listed {
 		return func(int) []string { return p.List }
@@ -122,6 +135,8 @@ type Result struct {
 	// Grants lists all grants, including those outside the interval, if
 	// Plan.RecordGrants is set.
 	Grants []Grant
+	// Holds lists all holds, including those outside the interval, if Plan.Contended is set.
+	Holds []Hold
 }
 
 // Merge adds the result of a concurrent run.
@@ -134,6 +149,7 @@ func (r *Result) Merge(other Result) {
 	r.LongestPause = max(r.LongestPause, other.LongestPause)
 	r.Failures += other.Failures
 	r.Grants = append(r.Grants, other.Grants...)
+	r.Holds = append(r.Holds, other.Holds...)
 }
 
 // Append adds the result of a subsequent run.
@@ -263,17 +279,21 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 			sleep(ctx, min(due, w.to).Sub(w.now()))
 			due = due.Add(w.plan.Interval)
 		}
+		wanted := keys(iteration)
 		start := w.now()
 		if start >= w.to {
 			return r, nil
 		}
-		err := locker.Acquire(ctx, keys(iteration))
+		err := locker.Acquire(ctx, wanted)
 		granted := w.now()
 		if err == nil && w.plan.RecordGrants {
 			r.Grants = append(r.Grants, Grant{start, granted})
 		}
 		if w.plan.Hold > 0 {
 			sleep(ctx, w.plan.Hold)
+		}
+		if err == nil && w.plan.Contended {
+			r.Holds = append(r.Holds, Hold{Worker: index, Keys: wanted, From: granted, To: w.now()})
 		}
 		err = errors.Join(err, w.release(ctx, locker))
 		end := w.now()
@@ -294,6 +314,8 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 			r.WorkerPairs[0]++
 			r.Acquire.Add(late + granted.Sub(start))
 			r.Release.Add(end.Sub(granted) - w.plan.Hold)
+		case end >= w.to && w.plan.Contended:
+			r.Acquire.Add(late + granted.Sub(start))
 		}
 		if err == nil && w.plan.Sufficient > 0 && start.Sub(w.from) >= w.plan.Sufficient {
 			return r, nil

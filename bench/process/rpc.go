@@ -27,8 +27,13 @@ type Empty struct{}
 type Service interface{ io.Closer }
 
 // Serve serves RPCs until the parent disconnects and returns the exit status. If
-// the process was not started by StartRole, it immediately returns isChild false.
+// the process was not started by StartRole or DelaySyncs, it immediately returns isChild false.
 func Serve(roles map[string]func() Service) (status int, isChild bool) {
+	if delay := os.Getenv(syncDelayEnv); delay != "" {
+		err := superviseSyncs(delay)
+		fmt.Fprintln(os.Stderr, "bench: delay syncs:", err)
+		return 1, true
+	}
 	role := os.Getenv(roleEnv)
 	if role == "" {
 		return 0, false

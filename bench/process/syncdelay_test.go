@@ -17,7 +17,7 @@ func TestDelaySyncs_AppliesToChildren(t *testing.T) {
 		delay    = 500 * time.Millisecond
 		aloneEnv = "PALISADE_BENCH_TEST_ALONE"
 	)
-	if os.Getenv(aloneEnv) == "" { // the other tests must not be restarted
+	if os.Getenv(aloneEnv) == "" { // the other tests must not be delayed
 		cmd := exec.Command(os.Args[0], "-test.run", t.Name())
 		cmd.Env = append(os.Environ(), aloneEnv+"=1")
 		output, err := cmd.CombinedOutput()

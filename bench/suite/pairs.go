@@ -52,7 +52,7 @@ func measurePairs(ctx context.Context, pools []driver.Pool, plan loadgen.Plan) (
 	if err != nil {
 		return nil, err
 	}
-	return valuesOf(result, plan.Keys)
+	return valuesOf(result, plan)
 }
 
 // Own returns the workload in which each worker uses its own keys.
@@ -115,7 +115,8 @@ func Run(ctx context.Context, pools []driver.Pool, plan loadgen.Plan) (loadgen.R
 	return sum, nil
 }
 
-// runConcurrently runs plans[i] on pools[i] and merges the results.
+// runConcurrently runs plans[i] on pools[i] and merges the results. It fails if the holds that
+// they recorded overlap.
 func runConcurrently(ctx context.Context, pools []driver.Pool, plans []loadgen.Plan) (loadgen.Result, error) {
 	err := forEachPool(pools, func(i int, s driver.Pool) error { return s.Prepare(ctx, plans[i].Workers) })
 	if err != nil {
@@ -133,7 +134,7 @@ func runConcurrently(ctx context.Context, pools []driver.Pool, plans []loadgen.P
 	for _, result := range results {
 		sum.Merge(result)
 	}
-	return sum, nil
+	return sum, loadgen.CheckExclusion(sum.Holds)
 }
 
 // forEachPool calls do concurrently for every pool and joins the errors.
@@ -158,7 +159,7 @@ const (
 
 var errNoPair = errors.New("no pair completed during the measurement: increase -for")
 
-func valuesOf(t loadgen.Result, keys loadgen.Keys) (Values, error) {
+func valuesOf(t loadgen.Result, plan loadgen.Plan) (Values, error) {
 	if t.Pairs == 0 {
 		return nil, errNoPair
 	}
@@ -170,7 +171,10 @@ func valuesOf(t loadgen.Result, keys loadgen.Keys) (Values, error) {
 	v.setTime(ReleaseP50, t.Release.Quantile(0.5))
 	v.setTime(ReleaseP99, t.Release.Quantile(0.99))
 	v.setTime(ReleaseP999, t.Release.Quantile(0.999))
-	if keys == loadgen.One {
+	if plan.Contended {
+		v.setTime(LongestWait, t.Acquire.Quantile(1))
+	}
+	if plan.Keys == loadgen.One {
 		v.set(MaxWorkerPairs, float64(slices.Max(t.WorkerPairs)))
 		v.set(MinWorkerPairs, float64(slices.Min(t.WorkerPairs)))
 	}

@@ -29,10 +29,11 @@ type Workload struct {
 	Groups int
 	// Members and ClientProcesses size the cluster; see driver.Config.
 	Members, ClientProcesses int
-	// TLS, Delay and LogBandwidth set those fields of driver.Config.
-	TLS          bool
-	Delay        time.Duration
-	LogBandwidth int
+	// TLS, ClientPerWorker, Delay and LogBandwidth set those fields of driver.Config.
+	TLS             bool
+	ClientPerWorker bool
+	Delay           time.Duration
+	LogBandwidth    int
 	// Long workloads need seconds for a turn, so they run in fewer rounds.
 	Long bool
 	// Exclusive workloads run once, on a new cluster, while no other cluster is open.
@@ -46,7 +47,7 @@ type Workload struct {
 func (w Workload) Config() driver.Config {
 	return driver.Config{
 		Groups: w.Groups, Members: w.Members, ClientProcesses: w.ClientProcesses,
-		TLS: w.TLS, Delay: w.Delay, LogBandwidth: w.LogBandwidth,
+		TLS: w.TLS, ClientPerWorker: w.ClientPerWorker, Delay: w.Delay, LogBandwidth: w.LogBandwidth,
 	}
 }
 
@@ -109,7 +110,7 @@ func All() []Workload {
 		delayed(onEveryMember, 1), delayed(onEveryMember, delayGroups),
 		idle(0), idle(32),
 		leases(), listPages(), spares(),
-	}, fencedWorkloads(), holderWorkloads(), memoryWorkloads(), noisyWorkloads())
+	}, ContentionWorkloads(), fencedWorkloads(), holderWorkloads(), memoryWorkloads(), noisyWorkloads())
 }
 
 // Select returns the workloads in a comma-separated list, or all workloads if the
@@ -167,6 +168,7 @@ var (
 	AcquireP50     = Metric{"acquire p50", "ms", false}
 	AcquireP99     = Metric{"acquire p99", "ms", false}
 	AcquireP999    = Metric{"acquire p99.9", "ms", false}
+	LongestWait    = Metric{"longest wait", "ms", false}
 	ReleaseP50     = Metric{"release p50", "ms", false}
 	ReleaseP99     = Metric{"release p99", "ms", false}
 	ReleaseP999    = Metric{"release p99.9", "ms", false}
@@ -214,7 +216,7 @@ var (
 
 // Metrics lists all metrics in table order.
 var Metrics = []Metric{
-	PairsPerSecond, AcquireP50, AcquireP99, AcquireP999, ReleaseP50, ReleaseP99, ReleaseP999, MaxWorkerPairs, MinWorkerPairs,
+	PairsPerSecond, AcquireP50, AcquireP99, AcquireP999, LongestWait, ReleaseP50, ReleaseP99, ReleaseP999, MaxWorkerPairs, MinWorkerPairs,
 	ToNextGrant, ToNextGrantByTTL, LongestPause, FailedPairs, LogUse, CPU,
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, Rebuild, LeasesKept,
 	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient, Memory, CPUByClients, MemoryByClients, GrowthByClients,
