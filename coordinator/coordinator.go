@@ -264,8 +264,9 @@ func (c *Coordinator) disconnect() {
 
 // Shutdown stops the coordinator gracefully. It fails new and waiting calls with
 // [ErrClosed] and waits until every held lease is released or lost.
-// It waits up to one TTL for a revoked lease to be released. It then stops the coordinator as
-// Close does, which takes at most member.Config.MaxCloseDuration.
+// It waits up to one TTL for a revoked lease to be released, and then up to 2 election timeouts for
+// the groups to confirm the releases. It then stops the coordinator as Close does, which takes at
+// most member.Config.MaxCloseDuration.
 //
 // A member with member.Config.Seeds also hands over: it keeps voting until a spare has replaced it. If there
 // is no spare, it waits for one only on ephemeral storage, while another voter of its groups is down or stopping,
@@ -322,7 +323,26 @@ func (c *Coordinator) drain(ctx context.Context) error {
 			return s.error("Shutdown", OutcomeApplied, err)
 		}
 	}
+	c.waitReleases(ctx, requests)
 	return nil
+}
+
+// releaseElections limits waitReleases, in election timeouts. It allows for the loss of a leader.
+const releaseElections = 2
+
+// waitReleases gives the groups a short time to confirm the releases among requests, so that calls
+// of Release succeed instead of returning ErrClosed.
+//
+// It does not wait for a whole TTL, as Release does. When the members of a cluster stop one by one,
+// the last has no quorum, and would always wait that long. Giving up is safe, because the holders
+// have finished: closeSessions completes the releases if it can, and otherwise the leases expire.
+func (c *Coordinator) waitReleases(ctx context.Context, requests []*leaseState) {
+	deadline := time.Now().Add(releaseElections * c.electionTimeout())
+	for _, s := range requests {
+		if s.wasReleased() && s.waitFinished(ctx, time.Until(deadline)) != nil {
+			return
+		}
+	}
 }
 
 // Close is [Coordinator.Shutdown] with a limit of one second. Leases that are still held after

@@ -40,6 +40,7 @@ type leaseState struct {
 	done      signal        // the lease has ended
 	atRisk    signal        // a renewal has failed, or the lease has ended
 	contended signal        // a key has had a waiter
+	released  signal        // nobody needs to release the request any more
 	finished  signal        // every group has removed the request
 	withdrawn signal        // the groups have removed every call so far, or one was revoked
 	revoked   *RevokedError // set if any call was revoked, even after it was lost or canceled
@@ -129,6 +130,7 @@ func (s *leaseState) tokenLocked(key string) (token.Token, bool) {
 func (s *leaseState) doneChan() <-chan struct{}      { return s.channel(&s.done) }
 func (s *leaseState) atRiskChan() <-chan struct{}    { return s.channel(&s.atRisk) }
 func (s *leaseState) contendedChan() <-chan struct{} { return s.channel(&s.contended) }
+func (s *leaseState) releasedChan() <-chan struct{}  { return s.channel(&s.released) }
 func (s *leaseState) finishedChan() <-chan struct{}  { return s.channel(&s.finished) }
 
 func (s *leaseState) channel(sig *signal) <-chan struct{} {
@@ -632,6 +634,7 @@ func (s *leaseState) markReleasingLocked() bool {
 		return false
 	}
 	s.leakCheck.Stop()
+	s.released.fire()
 	return s.transitionLocked(onRelease) == nil
 }
 
@@ -713,7 +716,7 @@ func (s *leaseState) waitFinished(ctx context.Context, timeout time.Duration) er
 }
 
 // drain waits for an active lease to end, on behalf of Shutdown or Close. If the lease was
-// released, drain also waits for confirmation, up to one TTL after the release.
+// revoked, drain also waits for its holder to release it, up to one TTL after the revocation.
 func (s *leaseState) drain(ctx context.Context) error {
 	s.mu.Lock()
 	activated := s.phase.activated()
@@ -735,15 +738,24 @@ func (s *leaseState) drain(ctx context.Context) error {
 	case errors.Is(end, ErrRevoked):
 		// A revoked key stays locked until its holder has stopped; see loseLocked. Wait
 		// for the holder's release, which frees the key sooner than its TTL would.
-		if s.waitFinished(ctx, deadline.Sub(s.c.now())) != nil && ctx.Err() != nil {
+		select {
+		case <-s.releasedChan():
+		case <-s.c.running.Done():
+		case <-time.After(deadline.Sub(s.c.now())):
+		case <-ctx.Done():
+		}
+		if ctx.Err() != nil && s.needsRelease() {
 			return fmt.Errorf("revoked but not released yet: %w", contextError(ctx))
 		}
-	case end == ErrReleased:
-		// The holder has finished. If the release is still unconfirmed, closing the session
-		// completes it, or the lease expires.
-		_ = s.waitFinished(ctx, deadline.Sub(s.c.now()))
 	}
 	return nil
+}
+
+// wasReleased reports whether a caller has received the lease, and no longer needs to release it.
+func (s *leaseState) wasReleased() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.phase.delivered() && s.phase.releasing()
 }
 
 // inUse reports whether a caller has the lease, and it has not ended.

@@ -2,6 +2,7 @@ package integration
 
 import (
 	"context"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -153,5 +154,57 @@ func TestHandover_MembersWithVolumesStopOneByOne(t *testing.T) {
 				require.Contains(t, admin.DescribeLocal(d.pods[1].Coordinator()).Groups[0].Voters, coordinator.NodeID(d.pods[3].ID()))
 			}
 		}
+	})
+}
+
+// No quorum is left to confirm the releases of the last member, a spare and a client.
+func TestShutdown_ReleaseWithoutQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		d := newDeployment(t)
+		persistent := func(cfg *member.Config) { cfg.Storage = member.Persistent }
+		d.create(3, persistent)
+		d.requireSettled(3, gracePeriod)
+		d.create(1, persistent)
+		d.requireSettled(3, gracePeriod)
+		processes := map[string]*coordinator.Coordinator{
+			"member": d.pods[2].Coordinator(),
+			"spare":  d.pods[3].Coordinator(),
+			"client": d.connect(),
+		}
+		quorumLost := make(chan struct{})
+		var running sync.WaitGroup
+		for role, c := range processes {
+			async := mustTryAcquire(t, c, role+"/async")
+			blocking := mustTryAcquire(t, c, role+"/blocking")
+			revoked := mustTryAcquire(t, c, role+"/revoked")
+			require.NoError(t, d.pods[0].Coordinator().Revoke(ctx, revoked.Key(), revoked.Token(), "test"))
+			harness.Receive(t, revoked.Done())
+			working := make(chan struct{})
+			running.Go(func() {
+				assert.NoError(t, c.Do(ctx, role+"/do", func(context.Context, *coordinator.Lease) error {
+					close(working)
+					<-c.Done()
+					return nil
+				}))
+			})
+			harness.Receive(t, working)
+			running.Go(func() {
+				<-c.Done()
+				assert.ErrorIs(t, revoked.Release(ctx), coordinator.ErrRevoked)
+				assert.ErrorIs(t, blocking.Release(ctx), coordinator.ErrClosed)
+			})
+			running.Go(func() {
+				<-quorumLost
+				start := time.Now()
+				assert.NoError(t, async.ReleaseAsync())
+				assert.NoError(t, c.Shutdown(ctx))
+				assert.LessOrEqual(t, time.Since(start), 5*time.Second, role)
+			})
+		}
+		d.remove(d.pods[0])
+		d.remove(d.pods[1])
+		close(quorumLost)
+		running.Wait()
 	})
 }
