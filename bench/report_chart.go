@@ -168,7 +168,7 @@ func (spec skewLines) plot(r *Results) (*plot.Plot, error) {
 		label := system
 		line.Color = plotutil.Color(i + 1) // the peers' colors follow the palette's green
 		if system == clients {
-			label = palisade
+			label = "palisade clients"
 			line.Color = palisadeColor
 		}
 		whiskers.Color = line.Color

@@ -148,7 +148,7 @@ func initializePostgres(ctx context.Context, dir string) error {
 // One statement locks all keys, in sorted order to avoid deadlocks.
 const (
 	postgresLock = `SELECT pg_advisory_lock(key) FROM
-		(SELECT hashtextextended(name, 0) AS key FROM unnest($1::text[]) AS name ORDER BY key) AS keys`
+		(SELECT hashtextextended(name, 0) AS key FROM unnest($1::text[]) AS name ORDER BY name COLLATE "C") AS keys`
 	postgresLockOne = `SELECT pg_advisory_lock(hashtextextended($1, 0))`
 	postgresUnlock  = `SELECT pg_advisory_unlock_all()`
 )
