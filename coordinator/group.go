@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/router"
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -242,7 +243,13 @@ func (g *group) forwardCreditRequest(now clock.Instant) {
 		return
 	}
 	g.needsCredit = false
+	if g.c.env.Lose.Message(hooks.CreditRequest) {
+		return
+	}
 	g.route.RequestCredit(func(credit protocol.Credit) {
+		if g.c.env.Lose.Message(hooks.Credit) {
+			return
+		}
 		g.inputs.Put(func(s *session.Session, now clock.Instant) { s.Credit(credit, now) })
 	})
 }

@@ -34,6 +34,8 @@ type Env struct {
 	// InterceptRaft is called in place of send for each frame of Raft messages or snapshot chunks
 	// that a member sends to address. It lets a test inspect, drop or repeat single messages.
 	InterceptRaft func(address, service string, frame []byte, send func([]byte) error) error
+	// Lose selects the flow-control messages that are lost.
+	Lose LoseFunc
 	// SnapshotEntries is the number of log entries between snapshots.
 	SnapshotEntries uint64
 	// MachineVersion is the newest machine version that the node claims to support. The
@@ -75,6 +77,24 @@ type Env struct {
 	// OnOpen receives the node's Controls before Open or Connect returns.
 	OnOpen func(Controls)
 }
+
+// A FlowMessage is a kind of flow-control message.
+type FlowMessage string
+
+// The flow-control messages.
+const (
+	CreditRequest FlowMessage = "request for credit"
+	Credit        FlowMessage = "credit"
+	// TruncationReport is the event that tells a remote session of dropped commands. It is lost
+	// together with its connection.
+	TruncationReport FlowMessage = "report of a truncation"
+)
+
+// A LoseFunc is called for each flow-control message, and returns true to lose it. It must not block.
+type LoseFunc func(FlowMessage) bool
+
+// Message reports whether to lose a message. A nil LoseFunc loses none.
+func (lose LoseFunc) Message(kind FlowMessage) bool { return lose != nil && lose(kind) }
 
 // Controls are test-only operations on an open node. A client has only Kill.
 type Controls struct {

@@ -422,3 +422,63 @@ func TestServer_TruncatesOwnBatches(t *testing.T) {
 		require.Positive(f, events[0].(sm.Applied).Dropped)
 	})
 }
+
+func TestServer_LimitsBatchesWithoutEffect(t *testing.T) {
+	for name, tc := range map[string]struct {
+		leases   int
+		commands []sm.Command
+	}{
+		"empty":            {},
+		"unknown cancels":  {commands: []sm.Command{sm.Cancel{Seq: 1}}},
+		"unknown releases": {commands: []sm.Command{sm.Release{Seq: 1}}},
+		"one lease each":   {leases: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				clients := []*client{f.connectAs(noisy), f.connectAs(noisy), f.connectAs(noisy)}
+				for _, c := range clients {
+					c.countGrants(tc.leases)
+				}
+				f.host.Proposals.Store(0)
+				for range excessBatchesPerSecond {
+					for _, c := range clients {
+						c.Propose(1, encodeBatch(c.next(tc.commands...)), 0, nil)
+					}
+					time.Sleep(time.Second / excessBatchesPerSecond)
+				}
+				require.InEpsilon(f, excessBatchesBurst+excessBatchesPerSecond, f.host.Proposals.Load(), 0.03)
+			})
+		})
+	}
+}
+
+// The tenant is far over its limit, and commit fails if a batch has to wait.
+func TestServer_HolderIsNotChargedToTenant(t *testing.T) {
+	run(t, func(f *fixture) {
+		const leases = 50
+		c := f.connect(victim)
+		for _, r := range f.server.rates {
+			for range 1000 {
+				r.batches.ReserveN(time.Now(), excessBatchesBurst)
+			}
+		}
+		for i := 1; i <= leases; i++ {
+			c.commit(acquire(i, key(1, i)))
+		}
+		for i := 2; i <= leases; i++ {
+			c.commit(sm.Release{Seq: sm.Seq(i)})
+		}
+
+		c.Close()
+		conn, err := f.dial("app", 1, victim)
+		f.must(err)
+		c = &client{Conn: conn, f: f, last: c.last}
+		go c.Run(c.sink, c.setCluster)
+		c.Attach(1)
+		c.take()
+		for range 5 * renewalBurst {
+			time.Sleep(f.cluster.Config.ElectionTimeout)
+			c.commit()
+		}
+	})
+}

@@ -41,25 +41,37 @@ func (c *serverConn) proposer(group statemachine.GroupID) *proposer {
 // propose checks a batch and submits it. Empty data asks to open a session. The result is false if the
 // batch was ignored; see sender.submit. The process then resends it after a timeout.
 func (p *proposer) propose(data []byte, delay time.Duration) (bool, error) {
+	a := p.c.batchAllowance(p.group)
+	accepted, acquires, err := p.accept(data, delay, a)
+	if accepted && !acquires {
+		p.c.limitBatches(a)
+	}
+	return accepted, err
+}
+
+// accept is the part of propose that may hold a slot of Server.decoding. It also reports whether
+// the peer sent any acquires.
+func (p *proposer) accept(data []byte, delay time.Duration, a *batchAllowance) (accepted, acquires bool, _ error) {
 	c := p.c
 	if len(data) == 0 {
-		return p.submitBatch(c.s.openBatch(c.owner, c.process), statemachine.Batch{}), nil
+		return p.submitBatch(c.s.openBatch(c.owner, c.process), statemachine.Batch{}, a), false, nil
 	}
 	// A decoded batch can take 24 times its size, so only a few large ones are handled at a time.
 	if len(data) > smallBytes {
 		if err := c.s.decoding.Acquire(c.ctx, c.tenant); err != nil {
-			return false, err
+			return false, false, err
 		}
 		defer c.s.decoding.Release()
 	}
 	batch, err := statemachine.DecodeBatch(data)
 	if err != nil {
-		return false, err
+		return false, false, err
 	}
 	if err := c.s.checkBatch(c.owner, p.group, data, batch); err != nil {
-		return false, err
+		return false, false, err
 	}
-	return p.holdBack(data, batch, delay) || p.submitBatch(data, batch), nil
+	acquires = hasAcquires(batch) // before submitBatch replaces any
+	return p.holdBack(data, batch, delay, a) || p.submitBatch(data, batch, a), acquires, nil
 }
 
 // holdBack arranges for a renewal to be submitted within delay, and reports whether it did. It does
@@ -69,7 +81,7 @@ func (p *proposer) propose(data []byte, delay time.Duration) (bool, error) {
 // Raft messages, and its own sync on every replica. So a renewal waits until this member's clock reaches
 // a multiple of a period. That is the largest power of two within delay, so that clients with different
 // TTLs meet at the same instants too.
-func (p *proposer) holdBack(data []byte, batch statemachine.Batch, delay time.Duration) bool {
+func (p *proposer) holdBack(data []byte, batch statemachine.Batch, delay time.Duration, a *batchAllowance) bool {
 	if delay <= 0 || len(batch.Commands) > 0 || p.holding.Swap(true) {
 		return false
 	}
@@ -79,18 +91,18 @@ func (p *proposer) holdBack(data []byte, batch statemachine.Batch, delay time.Du
 		defer p.holding.Store(false)
 		now := time.Now()
 		if wait.Sleep(p.c.ctx, period-now.Sub(now.Truncate(period))) {
-			p.submitBatch(data, batch)
+			p.submitBatch(data, batch, a)
 		}
 	})
 	return true
 }
 
 // submitBatch submits the part of a batch that has room and that the peer may send. data is its encoding.
-func (p *proposer) submitBatch(data []byte, batch statemachine.Batch) bool {
+func (p *proposer) submitBatch(data []byte, batch statemachine.Batch, a *batchAllowance) bool {
 	c := p.c
 	renewal := batch.Number > 0 && len(batch.Commands) == 0
 	return p.submit(maphash.Bytes(c.s.seed, data), func(room int) entry {
-		var e entry
+		e := entry{holder: a.holder.Load()}
 		if hasAcquires(batch) {
 			e.offered = len(data)
 		}
@@ -109,6 +121,7 @@ func (p *proposer) submitBatch(data []byte, batch statemachine.Batch) bool {
 				c.buffered.Add(-wire.ItemBytes - len(data) - goroutineBytes)
 				p.idle.Store(renewal && err == nil)
 				if err != nil {
+					a.refund()
 					c.sendNotice() // a pending change tells the peer to resend, or to use another member
 				}
 			})
@@ -218,7 +231,7 @@ func (s *Server) Local(node statemachine.NodeID) protocol.LocalReplicas {
 // and otherwise assumes that it has acquires.
 func (l *localReplicas) Propose(group statemachine.GroupID, data []byte, _ time.Duration, report func(error)) {
 	l.senders[group-1].submit(maphash.Bytes(l.s.seed, data), func(room int) entry {
-		e := entry{acquires: true, offered: len(data)}
+		e := entry{acquires: true, holder: true, offered: len(data)}
 		if len(data) > room {
 			batch, _ := statemachine.DecodeBatch(data) // this process has encoded it
 			if truncate(&batch, room) {

@@ -27,14 +27,20 @@ import (
 //
 // The other entries do wait if they exceed the window, and so do any behind them. The tenant's processes
 // then take turns.
+//
+// Only the renewals of holders are outside the window. Suppose that a disk turns slow while the
+// window is small. It takes several commits to grow, and thousands of holders would lose their
+// leases meanwhile. Each holder therefore has room of its own, which no other entry can use.
 
 const (
 	// acquirePercent is the part of its window that a tenant's acquires may fill. Credit is given up to
 	// 100. The rest is for sessions that send without it, such as one that rarely locks.
 	acquirePercent = 150
-	// renewalBytes is what each process adds to the window for entries without acquires. It is room for two
-	// renewals. When a disk turns slow, thousands of holders cannot wait for the window to grow.
-	renewalBytes = 128
+	// maxRenewalBytes is the size up to which a holder's entry without acquires counts as a renewal.
+	// A holder that has just sent a release, or a batch that was truncated, relies on that instead.
+	maxRenewalBytes = 128
+	// maxRenewals is the number of renewals that a holder may have in progress outside the window.
+	maxRenewals = 2
 	// copyCommits is how long a proposed entry is taken to be slow and not lost, in base latencies.
 	copyCommits = 3
 
@@ -71,9 +77,11 @@ type queue struct {
 	senders int
 
 	acquireBytes int // of the entries with acquires that wait or have no outcome yet
+	renewalBytes int // of the renewals that were proposed outside the window and have no outcome yet
 	otherBytes   int // of the other entries that have been proposed and have no outcome yet
 
-	turns     []*sender // those with waiting entries, in the order of service
+	renewing  []*sender // those whose first waiting entry needs no room in the window
+	turns     []*sender // the others with waiting entries, in the order of service
 	asking    []*sender // those that wait for credit, likewise
 	reserved  int       // the sum of sender.reserved
 	creditUse float64   // a moving average of the part of a credit that was used
@@ -104,10 +112,13 @@ type entry struct {
 	id       uint64 // set by submit
 	bytes    int
 	acquires bool
-	offered  int // the size of its batch before any truncation, or 0 if that had no acquires
+	holder   bool // its session may have a request that needs renewals
+	offered  int  // the size of its batch before any truncation, or 0 if that had no acquires
 	// propose must not block, and must call done once.
 	propose func(done func(error))
 }
+
+func (e entry) isRenewal() bool { return e.holder && !e.acquires && e.bytes <= maxRenewalBytes }
 
 func newScheduler(electionTimeout time.Duration, logBytes func() uint64) *scheduler {
 	return &scheduler{logBytes: logBytes, sizer: windowSizer{electionTimeout: electionTimeout}, queues: map[queueKey]*queue{}}
@@ -138,6 +149,7 @@ func (s *sender) close() {
 		}
 	}
 	isSender := func(other *sender) bool { return other == s }
+	q.renewing = slices.DeleteFunc(q.renewing, isSender)
 	q.turns = slices.DeleteFunc(q.turns, isSender)
 	q.asking = slices.DeleteFunc(q.asking, isSender)
 	s.endReservation(0)
@@ -164,7 +176,11 @@ func (s *sender) submit(id uint64, build func(room int) entry) bool {
 	}
 	s.waiting = append(s.waiting, e)
 	if len(s.waiting) == 1 {
-		q.turns = append(q.turns, s)
+		if e.isRenewal() && len(s.proposed) < maxRenewals {
+			q.renewing = append(q.renewing, s)
+		} else {
+			q.turns = append(q.turns, s)
+		}
 	}
 	return true
 }
@@ -215,27 +231,30 @@ func (q *queue) serveAndUnlock() {
 // next returns the next action of serveAndUnlock, or nil.
 func (q *queue) next() func() {
 	switch {
-	case len(q.turns) > 0 && q.otherBytes < q.window()+q.senders*renewalBytes:
-		return q.nextProposal()
+	case len(q.renewing) > 0:
+		return q.nextProposal(&q.renewing, &q.renewalBytes)
+	case len(q.turns) > 0 && q.otherBytes < q.window():
+		return q.nextProposal(&q.turns, &q.otherBytes)
 	case len(q.asking) > 0 && q.freeCredit() > 0:
 		return q.nextCredit()
 	}
 	return nil
 }
 
-// nextProposal takes an entry from the sender whose turn it is, and returns the action that proposes it.
-func (q *queue) nextProposal() func() {
+// nextProposal takes an entry from the first of senders, and returns the action that proposes it.
+// Unless the entry has acquires, it counts in counter until it has an outcome.
+func (q *queue) nextProposal(senders *[]*sender, counter *int) func() {
 	sched := q.sched
-	s := q.turns[0]
-	q.turns = q.turns[1:]
+	s := (*senders)[0]
+	*senders = (*senders)[1:]
 	e := s.waiting[0]
 	s.waiting = slices.Delete(s.waiting, 0, 1)
 	if len(s.waiting) > 0 {
 		q.turns = append(q.turns, s)
 	}
-	counter := &q.acquireBytes
-	if !e.acquires {
-		counter = &q.otherBytes
+	if e.acquires {
+		counter = &q.acquireBytes // submit has counted it
+	} else {
 		q.count(counter, e.bytes)
 	}
 	start := time.Now()
@@ -298,7 +317,7 @@ func (s *sender) endReservation(used int) {
 	s.reserved = 0
 }
 
-// count adds bytes to acquireBytes or otherBytes.
+// count adds bytes to acquireBytes, renewalBytes or otherBytes.
 func (q *queue) count(counter *int, bytes int) {
 	q.sched.load -= q.load()
 	*counter += bytes
@@ -306,7 +325,7 @@ func (q *queue) count(counter *int, bytes int) {
 }
 
 // load returns how much of its window the tenant uses.
-func (q *queue) load() int { return max(q.acquireBytes, q.otherBytes) }
+func (q *queue) load() int { return max(q.acquireBytes, q.renewalBytes+q.otherBytes) }
 
 func (q *queue) window() int { return q.sched.sizer.window(time.Now(), q.sched.load-q.load()) }
 

@@ -108,11 +108,31 @@ func TestScheduler_ProposesCopyOnlyOfOverdueEntry(t *testing.T) {
 func TestScheduler_ManyHoldersRenewAtOnce(t *testing.T) {
 	runScheduler(t, func(t *testing.T, f *schedulerFixture) {
 		const holders = 4000
+		busy := f.sender("a")
+		f.submit(busy, 1, manyReleases) // fills the window
+		f.submit(busy, 2, manyReleases)
 		for range holders {
-			f.submit(f.sender("a"), 1, renewal)
+			s := f.sender("a")
+			for id := range uint64(maxRenewals + 1) {
+				f.submit(s, id, entry{bytes: 60, holder: true})
+			}
 		}
-		require.Len(t, f.proposed, holders)
+		require.Equal(t, 1+holders*maxRenewals, len(f.proposed))
 	})
+}
+
+func TestScheduler_ConnectionsDoNotEnlargeWindow(t *testing.T) {
+	for name, e := range map[string]entry{
+		"empty batches without a lease": {bytes: 64},
+		"cancels of holders":            {bytes: 2 * maxRenewalBytes, holder: true},
+	} {
+		runScheduler(t, func(t *testing.T, f *schedulerFixture) {
+			for range 3000 {
+				f.submit(f.sender("a"), 1, e)
+			}
+			require.Equal(t, minWindow/e.bytes, len(f.proposed), name)
+		})
+	}
 }
 
 func TestScheduler_GivesCreditOnlyForFreeRoom(t *testing.T) {

@@ -3,6 +3,7 @@ package relay
 import (
 	"context"
 	"runtime"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -22,6 +23,16 @@ const (
 	excessPerSecond = 5000
 	excessBurst     = 500
 
+	// The limit on a tenant's batches without acquires beyond the allowances of its sessions.
+	excessBatchesPerSecond = 2000
+	excessBatchesBurst     = 500
+
+	// The parts of a batchAllowance.
+	batchesPerSession   = 3 // to open it, to repeat that, and to close it
+	batchesPerRequest   = 3 // to confirm its use, to renew it on demand, and to end it
+	renewalsPerElection = 2 // twice what protocol.MinTTL needs
+	renewalBurst        = 8 // for the batches that are sent again during a failover
+
 	// The limit on the time for a tenant's large reads, for each slot of Server.evaluating; see chargeRead.
 	readTimePerSecond = 80 * time.Millisecond
 	readTimeBurst     = readTimePerSecond
@@ -31,6 +42,7 @@ const (
 type rates struct {
 	users    int           // guarded by Server.mu
 	excess   *rate.Limiter // see limitExcess
+	batches  *rate.Limiter // see batchAllowance
 	readTime *rate.Limiter // in nanoseconds; see chargeRead
 
 	// Each of these allows policy.Policy.MaxRate. They are separate because reads wait and acquires do
@@ -48,6 +60,7 @@ func (s *Server) holdRates(tenant fair.Tenant) (_ *rates, release func()) {
 	if r == nil {
 		r = &rates{
 			excess:   rate.NewLimiter(excessPerSecond, excessBurst),
+			batches:  rate.NewLimiter(excessBatchesPerSecond, excessBatchesBurst),
 			readTime: rate.NewLimiter(readTimeRate(), int(readTimeBurst)),
 			acquires: rate.NewLimiter(policy.HighestRate, policy.HighestRate),
 			reads:    rate.NewLimiter(policy.HighestRate, policy.HighestRate),
@@ -149,4 +162,57 @@ func (c *serverConn) limitExcess() {
 		// An error means that the connection is closed, which readLoop notices.
 		_ = c.rates.excess.Wait(c.ctx)
 	}
+}
+
+// A batchAllowance counts the batches without acquires that a connection may send to one group
+// before they are charged to its tenant. It is safe for concurrent use. The window is not enough:
+//
+//  1. A tenant sends empty batches, or cancels of unknown requests, on thousands of connections.
+//     No quota or policy applies to those.
+//  2. Its window grows until commits reach the target latency, as it should for useful work.
+//  3. Every commit of every other tenant now takes over an eighth of an election timeout.
+//
+// A fixed rate for each tenant would limit its releases and the number of its holders, and one for
+// each connection would grow with their number. So the allowance follows from the requests that the
+// group has granted or queued for the session.
+type batchAllowance struct {
+	balance  atomic.Int64  // the batches that are left, apart from renewals
+	holder   atomic.Bool   // the session has had a request during this connection
+	renewals *rate.Limiter // applies only to a holder
+}
+
+// batchAllowance returns the connection's allowance for a group. Only the reader may call it.
+func (c *serverConn) batchAllowance(group statemachine.GroupID) *batchAllowance {
+	a := c.batchAllowances[group]
+	if a == nil {
+		interval := c.s.cluster.ElectionTimeout / renewalsPerElection
+		a = &batchAllowance{renewals: rate.NewLimiter(rate.Every(interval), renewalBurst)}
+		a.balance.Store(batchesPerSession)
+		c.batchAllowances[group] = a
+	}
+	return a
+}
+
+// addRequests records that the session has n more requests.
+func (a *batchAllowance) addRequests(n int) {
+	if n > 0 {
+		a.holder.Store(true)
+		a.balance.Add(int64(n) * batchesPerRequest)
+	}
+}
+
+// refund allows the copy of a batch that has failed. Otherwise the retries for a group without a
+// quorum would make the reader wait, and with it the renewals for all other groups.
+func (a *batchAllowance) refund() { a.balance.Add(1) }
+
+// limitBatches is like limitExcess, for a batch without acquires that has been accepted.
+func (c *serverConn) limitBatches(a *batchAllowance) {
+	if c.tenant.Member != 0 || a.holder.Load() && a.renewals.Allow() {
+		return
+	}
+	if a.balance.Load() > 0 { // only the reader lowers it
+		a.balance.Add(-1)
+		return
+	}
+	_ = c.rates.batches.Wait(c.ctx) // fails only if the connection is closed
 }

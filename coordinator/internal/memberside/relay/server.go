@@ -42,6 +42,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/fair"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -92,6 +93,8 @@ type Server struct {
 	// MaxTTL is the member's own setting, which applies in addition to the cluster's. It must not change
 	// after the first call of Serve.
 	MaxTTL time.Duration
+	// Lose is hooks.Env.Lose. It must not change after the first call of Serve either.
+	Lose hooks.LoseFunc
 
 	replicas    protocol.Replicas
 	cluster     protocol.Cluster // as of NewServer

@@ -12,6 +12,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 	"golang.org/x/time/rate"
 
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/fair"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -56,6 +57,8 @@ type serverConn struct {
 	tenant    fair.Tenant
 	rates     *rates        // of tenant; set by Server.Serve
 	allowance *rate.Limiter // see newAllowance
+
+	batchAllowances map[statemachine.GroupID]*batchAllowance // accessed only by the reader
 
 	reserved  bool         // counts against connsPerMember instead of Limits.MaxConnections; set by Server.add
 	receiving *fair.Buffer // the frame that the reader is receiving or handling
@@ -103,6 +106,7 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 		readTurn:    make(chan struct{}, 1),
 		reads:       map[uint64]context.CancelFunc{},
 	}
+	c.batchAllowances = map[statemachine.GroupID]*batchAllowance{}
 	c.tenant = s.tenantOf(c.process)
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	c.receiving = s.receiving.Open(c.tenant.String(), func() { c.close(errSlowFrame) })
@@ -265,7 +269,7 @@ func (c *serverConn) attach(group statemachine.GroupID) {
 	}
 	defer lock.Release()
 	if c.s.setAttached(c) {
-		c.unsubscribe[group] = c.s.replicas.Subscribe(group, c.owner, subscriber{c, group, new(atomic.Bool)})
+		c.unsubscribe[group] = c.s.replicas.Subscribe(group, c.owner, subscriber{c, group, new(atomic.Bool), c.batchAllowance(group)})
 	}
 }
 
@@ -507,9 +511,20 @@ type subscriber struct {
 	c        *serverConn
 	group    statemachine.GroupID
 	reported *atomic.Bool // Leader has been called
+	batches  *batchAllowance
 }
 
 func (s subscriber) Applied(index statemachine.Index, events []statemachine.Event) {
+	for _, e := range events {
+		switch e := e.(type) {
+		case statemachine.Granted, statemachine.Queued:
+			s.batches.addRequests(1)
+		case statemachine.Applied:
+			if e.Dropped > 0 && s.c.s.Lose.Message(hooks.TruncationReport) {
+				s.c.close(errors.New("injected loss of an event")) // a connection never skips one
+			}
+		}
+	}
 	wrapped, size := wire.WrapEvents(events)
 	if s.c.policy.Load() != nil {
 		hideLargest(wrapped)
@@ -520,6 +535,9 @@ func (s subscriber) Applied(index statemachine.Index, events []statemachine.Even
 // Installed sends state in pages of statePageSize requests, because a whole state may not fit in a
 // frame. A state without requests takes one page. remote.Conn joins the pages.
 func (s subscriber) Installed(state statemachine.SessionState) {
+	if !s.batches.holder.Load() { // or each attach would add to the allowance
+		s.batches.addRequests(len(state.Requests))
+	}
 	for more := true; more; {
 		n := min(len(state.Requests), statePageSize)
 		page := state

@@ -49,6 +49,8 @@
 //   - if the only fault was an overload, every canary kept its lease, and the group granted at least
 //     half of the calls that its log could write;
 //   - if the only fault was a flood, every try succeeded, and if it was slow disks, a burst was granted in time;
+//   - if the only fault was the loss of requests for credit, credits and reports of truncations,
+//     every call of a burst was granted;
 //   - a member refused to start with an old binary or with the wrong settings, one without its log
 //     replaced its store or, if it was alone, refused to start, one with a low disk caught up,
 //     and one that was restored from a backup either caught up or was replaced;

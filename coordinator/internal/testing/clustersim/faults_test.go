@@ -149,6 +149,7 @@ var faultKinds = []faultKind{
 	}},
 	{"overload", anyMember, (*run).overload},
 	{"flood", anyMember, (*run).flood},
+	{"lost flow control", anyMember, (*run).loseFlowMessages},
 	{"slow disks everywhere", anyMember, (*run).slowAllDisks},
 	{"full disk", anyMember, func(r *run, n *node) effect {
 		n.SetFaults(func(f *testcluster.Faults) { f.DiskFull = true })
@@ -595,6 +596,7 @@ func (r *run) outage() time.Duration {
 // heal ends all faults and restarts the nodes that are down.
 func (r *run) heal() {
 	r.healedAt = time.Now()
+	r.lose.Store(nil)
 	r.network.HealAll()
 	r.healDNS()
 	r.undoRelease()

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
@@ -142,6 +143,10 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	}
 	env := &p.Env
 	env.SnapshotEntries = r.SnapshotEntries
+	env.Lose = func(kind hooks.FlowMessage) bool {
+		lose := r.lose.Load()
+		return lose != nil && lose.Message(kind)
+	}
 	waitUnblocked := env.OnStep
 	env.OnStep = func(step string) {
 		r.announceStep(memberStep{node: n, action: step})

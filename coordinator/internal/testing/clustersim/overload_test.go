@@ -1,6 +1,7 @@
 package clustersim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
@@ -88,7 +91,7 @@ func (r *run) flood(*node) effect {
 	require.NoError(r.t, err)
 	for _, n := range r.members {
 		n.SetFaults(func(f *testcluster.Faults) { f.LogBytesPerSecond = bytesPerSecond })
-		go harness.FloodCancels(ctx, endpoint, n.address, 2*bytesPerSecond/r.size)
+		go harness.FloodCancels(ctx, endpoint, n.address, protocol.MaxBatchCommands, 2*bytesPerSecond/r.size)
 	}
 	caller := history.Pick(r.rng, r.clients...).process
 	tag := history.Pick(r.rng, r.freeTags...)
@@ -120,19 +123,64 @@ func (r *run) slowAllDisks(*node) effect {
 		n.SetFaults(func(f *testcluster.Faults) { f.WriteDelay = delay })
 	}
 	return effect{checkReaction: func() {
-		p := history.Pick(r.rng, r.clients...).process
-		p.Overloading.Store(true)
-		prefix := fmt.Sprint(history.Pick(r.rng, r.freeTags...), "/burst/", time.Now().UnixNano(), "/")
-		metadata := coordinator.WithMetadata(strings.Repeat("m", statemachine.MaxMetadataBytes))
+		client := history.Pick(r.rng, r.clients...)
+		require.NoError(r.t, <-r.startBurst(client, calls, r.TTL), "a burst on slow disks")
+		r.reached.add("bursts on slow disks", 1)
+	}}
+}
+
+// loseFlowMessages starts a burst in a client or in n, and loses one of the first two flow-control
+// messages of each kind. That must cost no lease, and every call must still be granted.
+func (r *run) loseFlowMessages(n *node) effect {
+	const (
+		calls = 100
+		// A session waits four election timeouts for credit, and here it does so twice.
+		lostElections = 8
+	)
+	caller := history.Pick(r.rng, append([]*node{n}, r.clients...)...)
+	if !caller.running() {
+		return skipped
+	}
+	untilLoss := map[hooks.FlowMessage]*atomic.Int64{}
+	for _, kind := range []hooks.FlowMessage{hooks.CreditRequest, hooks.Credit, hooks.TruncationReport} {
+		untilLoss[kind] = new(atomic.Int64)
+		untilLoss[kind].Store(1 + r.rng.Int64N(2))
+	}
+	lose := hooks.LoseFunc(func(kind hooks.FlowMessage) bool {
+		lost := untilLoss[kind].Add(-1) == 0
+		if lost {
+			r.logf("  lost a %s", kind)
+			r.reached.add("lost: "+string(kind), 1)
+		}
+		return lost
+	})
+	r.lose.Store(&lose)
+	r.logf("  burst from %v", caller)
+	burst := r.startBurst(caller, calls, r.TTL+lostElections*r.ElectionTimeout)
+	return effect{checkReaction: func() {
+		require.NoError(r.t, <-burst, "a burst with lost flow-control messages")
+		r.reached.add("bursts with lost messages", 1)
+	}}
+}
+
+// startBurst makes n acquire and release many free keys of one group at once, with large requests.
+// The channel receives the first error, or nil, when all calls have returned.
+func (r *run) startBurst(n *node, calls int, timeout time.Duration) <-chan error {
+	p := n.process
+	p.Overloading.Store(n.client) // until checkProgress
+	prefix := fmt.Sprint(history.Pick(r.rng, r.freeTags...), "/burst/", time.Now().UnixNano(), "/")
+	metadata := coordinator.WithMetadata(strings.Repeat("m", statemachine.MaxMetadataBytes))
+	return harness.Go(func() error {
+		errs := make([]error, calls)
 		harness.Parallel(calls, func(i int) {
-			lease, err := p.Coordinator.Acquire(r.ctx, fmt.Sprint(prefix, i), metadata, coordinator.WithWaitTimeout(r.TTL))
+			lease, err := p.Coordinator.Acquire(r.ctx, fmt.Sprint(prefix, i), metadata, coordinator.WithWaitTimeout(timeout))
 			if err == nil {
 				err = lease.Release(r.ctx)
 			}
-			if err != nil && !errors.Is(err, coordinator.ErrQueueFull) { // the burst exceeds clientBytes
-				r.report(fmt.Sprint("a burst on slow disks: ", err))
+			if !errors.Is(err, coordinator.ErrQueueFull) { // the burst may exceed clientBytes
+				errs[i] = err
 			}
 		})
-		r.reached.add("bursts on slow disks", 1)
-	}}
+		return cmp.Or(errs...)
+	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -46,6 +47,8 @@ type run struct {
 	mayLoseQuorum bool                  // a fault stops members that cannot hand over
 	soleMember    *node                 // the only member at that time, or nil if there were more
 	damaged       []*node               // members that may have lost their data, and are not known to be repaired
+
+	lose atomic.Pointer[hooks.LoseFunc] // nil except during the fault of loseFlowMessages
 
 	steps chan memberStep // unbuffered; a step that nobody waits for is not sent
 

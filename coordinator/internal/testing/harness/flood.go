@@ -12,10 +12,10 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// FloodCancels sends full batches of Cancel commands to all groups of a member in turn, until ctx is done
-// or the connection fails. It waits for no result and ignores flow control. A member cannot tell that
-// the batches have no effect, and no policy forbids them.
-func FloodCancels(ctx context.Context, from *transport.Endpoint, address string, bytesPerSecond int) {
+// FloodCancels sends batches with the given number of Cancel commands, which may be 0, to all
+// groups of a member in turn, until ctx is done or the connection fails. It waits for no result and
+// ignores flow control. The batches have no effect, and no policy forbids them.
+func FloodCancels(ctx context.Context, from *transport.Endpoint, address string, cancels, bytesPerSecond int) {
 	secret := wire.NewSecret()
 	stream, reply, err := from.Dial(ctx, address, protocol.ServiceRelay, wire.Encode(wire.Hello{Secret: secret}))
 	if err != nil {
@@ -28,7 +28,7 @@ func FloodCancels(ctx context.Context, from *transport.Endpoint, address string,
 		return
 	}
 	batch := statemachine.Batch{Session: math.MaxUint32, Owner: secret.Owner()}
-	for range protocol.MaxBatchCommands {
+	for range cancels {
 		batch.Commands = append(batch.Commands, statemachine.Cancel{Seq: math.MaxUint64})
 	}
 	for {

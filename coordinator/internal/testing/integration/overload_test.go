@@ -3,6 +3,7 @@ package integration
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -14,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
@@ -170,7 +172,7 @@ func TestOverload_FloodOfCancelsFailsNoTry(t *testing.T) {
 		self := transport.Identity{Cluster: "locktest", Client: "flood"}
 		endpoint := protocoltest.NewEndpoint(t, c.Network.Network, "flood", self)
 		for _, n := range c.Nodes() {
-			go harness.FloodCancels(t.Context(), endpoint, n.Address(), bytesPerSecond/2)
+			go harness.FloodCancels(t.Context(), endpoint, n.Address(), protocol.MaxBatchCommands, bytesPerSecond/2)
 		}
 		time.Sleep(10 * time.Second)
 
@@ -187,6 +189,42 @@ func TestOverload_FloodOfCancelsFailsNoTry(t *testing.T) {
 		t.Logf("a try took %v", elapsed*time.Duration(len(callers))/tries)
 		require.Zero(t, failed.Load())
 		require.Greater(t, float64(c.written.Load()-written)/elapsed.Seconds(), bytesPerSecond/2.0, "the flood was too weak")
+	})
+}
+
+// The connections together send more than the disk can write.
+func TestOverload_EmptyBatchesDelayNoOtherTenant(t *testing.T) {
+	testutil.Integration(t)
+	synctest.Test(t, func(t *testing.T) {
+		const (
+			connections    = 3000
+			bytesPerSecond = 500_000
+			syncTime       = 5 * time.Millisecond
+		)
+		c := newLoadedCluster(t, 1)
+		caller := c.addCallers(t, 1)[0]
+		c.syncTime.Store(int64(syncTime))
+		c.bytesPerSecond.Store(bytesPerSecond)
+		self := transport.Identity{Cluster: "locktest", Client: "flood"}
+		endpoint := protocoltest.NewEndpoint(t, c.Network.Network, "flood", self)
+		for range connections {
+			go harness.FloodCancels(t.Context(), endpoint, c.Node(1).Address(), 0, 2*bytesPerSecond/connections)
+			time.Sleep(time.Second / connections)
+		}
+		time.Sleep(5 * time.Second)
+
+		written := c.written.Load()
+		pairs := make([]time.Duration, 9)
+		for i := range pairs {
+			start := time.Now()
+			harness.Release(t, caller.Acquire(t, "key"))
+			pairs[i] = time.Since(start)
+		}
+		slices.Sort(pairs)
+		t.Logf("the pairs took %v", pairs)
+		require.Less(t, pairs[len(pairs)/2], 6*syncTime, "each of two commits may wait for one sync")
+		require.Greater(t, c.written.Load()-written, int64(4<<10), "the flood has ended")
+		c.AddClientAs("new", func(cfg *coordinator.ClientConfig) { cfg.TTL = 0 }).Acquire(t, "new")
 	})
 }
 
