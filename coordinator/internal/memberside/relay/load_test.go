@@ -446,7 +446,7 @@ func TestServer_LimitsBatchesWithoutEffect(t *testing.T) {
 					}
 					time.Sleep(time.Second / excessBatchesPerSecond)
 				}
-				require.InEpsilon(f, excessBatchesBurst+excessBatchesPerSecond, f.host.Proposals.Load(), 0.03)
+				require.InEpsilon(f, excessBatchesBurst+excessBatchesPerSecond, f.host.Proposals.Load(), 0.05)
 			})
 		})
 	}

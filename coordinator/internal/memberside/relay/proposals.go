@@ -54,6 +54,7 @@ func (p *proposer) propose(data []byte, delay time.Duration) (bool, error) {
 func (p *proposer) accept(data []byte, delay time.Duration, a *batchAllowance) (accepted, acquires bool, _ error) {
 	c := p.c
 	if len(data) == 0 {
+		a.addOpen()
 		return p.submitBatch(c.s.openBatch(c.owner, c.process), statemachine.Batch{}, a), false, nil
 	}
 	// A decoded batch can take 24 times its size, so only a few large ones are handled at a time.
@@ -120,8 +121,10 @@ func (p *proposer) submitBatch(data []byte, batch statemachine.Batch, a *batchAl
 			c.s.propose(p.group, data, done, func(err error) {
 				c.buffered.Add(-wire.ItemBytes - len(data) - goroutineBytes)
 				p.idle.Store(renewal && err == nil)
-				if err != nil {
+				if err != nil && e.offered == 0 {
 					a.refund()
+				}
+				if err != nil {
 					c.sendNotice() // a pending change tells the peer to resend, or to use another member
 				}
 			})

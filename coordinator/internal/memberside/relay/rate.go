@@ -24,11 +24,10 @@ const (
 	excessBurst     = 500
 
 	// The limit on a tenant's batches without acquires beyond the allowances of its sessions.
-	excessBatchesPerSecond = 2000
+	excessBatchesPerSecond = 1000
 	excessBatchesBurst     = 500
 
 	// The parts of a batchAllowance.
-	batchesPerSession   = 3 // to open it, to repeat that, and to close it
 	batchesPerRequest   = 3 // to confirm its use, to renew it on demand, and to end it
 	renewalsPerElection = 2 // twice what protocol.MinTTL needs
 	renewalBurst        = 8 // for the batches that are sent again during a failover
@@ -178,6 +177,7 @@ func (c *serverConn) limitExcess() {
 type batchAllowance struct {
 	balance  atomic.Int64  // the batches that are left, apart from renewals
 	holder   atomic.Bool   // the session has had a request during this connection
+	opened   bool          // the peer has asked to open a session; accessed only by the reader
 	renewals *rate.Limiter // applies only to a holder
 }
 
@@ -185,12 +185,19 @@ type batchAllowance struct {
 func (c *serverConn) batchAllowance(group statemachine.GroupID) *batchAllowance {
 	a := c.batchAllowances[group]
 	if a == nil {
-		interval := c.s.cluster.ElectionTimeout / renewalsPerElection
-		a = &batchAllowance{renewals: rate.NewLimiter(rate.Every(interval), renewalBurst)}
-		a.balance.Store(batchesPerSession)
+		period := c.s.cluster.ElectionTimeout / renewalsPerElection
+		a = &batchAllowance{renewals: rate.NewLimiter(rate.Every(period), renewalBurst)}
 		c.batchAllowances[group] = a
 	}
 	return a
+}
+
+// addOpen allows the first request to open a session.
+func (a *batchAllowance) addOpen() {
+	if !a.opened {
+		a.opened = true
+		a.balance.Add(1)
+	}
 }
 
 // addRequests records that the session has n more requests.

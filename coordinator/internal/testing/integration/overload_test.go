@@ -211,7 +211,7 @@ func TestOverload_EmptyBatchesDelayNoOtherTenant(t *testing.T) {
 			go harness.FloodCancels(t.Context(), endpoint, c.Node(1).Address(), 0, 2*bytesPerSecond/connections)
 			time.Sleep(time.Second / connections)
 		}
-		time.Sleep(5 * time.Second)
+		time.Sleep(time.Second)
 
 		written := c.written.Load()
 		pairs := make([]time.Duration, 9)
