@@ -214,7 +214,7 @@ func TestBench_Noisy(t *testing.T) {
 	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
 	require.NoError(t, err)
 	require.Regexp(t, `noisy-quiet,pairs/s,clients,[1-9]`, string(csv))
-	for _, kind := range []string{"acquires", "reads", "watches", "connections", "lists", "attaches"} {
+	for _, kind := range []string{"acquires", "reads", "watches", "connections", "lists", "attaches", "batches"} {
 		require.Regexp(t, "noisy-"+kind+`,flood: operations/s,clients,[0.]*[1-9]`, string(csv))
 	}
 }

@@ -61,6 +61,7 @@ var floodShapes = map[Flood]floodShape{
 	FloodConnections: {clients: 200, goroutines: 1},
 	FloodLists:       {clients: 30, goroutines: 20, leases: 300},
 	FloodAttaches:    {clients: 20, leases: 2500},
+	FloodBatches:     {clients: 3000},
 }
 
 const (
@@ -100,6 +101,9 @@ func (s *floodService) Start(cfg FloodConfig, _ *process.Empty) error {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	s.cancel = cancel
+	if cfg.Kind == FloodBatches {
+		return s.startEmptyBatches(ctx, cfg, shape.clients)
+	}
 	for n := range shape.clients {
 		if cfg.Kind == FloodConnections {
 			s.repeat(ctx, func() error { return connectAndRead(ctx, dial, cfg, n) })

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"strings"
 	"sync"
 	"time"
@@ -48,10 +49,16 @@ type wireKeyQuery struct {
 	Unchanged uint64 `cbor:"3,keyasint,omitzero"`
 }
 
+// A wireConn is a connection, and the owner that its batches must name.
+type wireConn struct {
+	*transport.Stream
+	owner statemachine.Owner
+}
+
 var errOverQuota = errors.New("the tenant has no connection left")
 
 // sendRequests sends requests on a new connection, which lasts until the endpoint is closed.
-func sendRequests(ctx context.Context, e *transport.Endpoint, address string, requests []wireRequest) (*transport.Stream, error) {
+func sendRequests(ctx context.Context, e *transport.Endpoint, address string, requests []wireRequest) (*wireConn, error) {
 	var hello struct {
 		Secret [32]byte `cbor:"1,keyasint"`
 	}
@@ -72,7 +79,8 @@ func sendRequests(ctx context.Context, e *transport.Endpoint, address string, re
 		data, _ = cbor.Marshal(requests[i])
 		err = stream.Send(data)
 	}
-	return stream, err
+	sum := sha256.Sum256(hello.Secret[:])
+	return &wireConn{stream, statemachine.Owner(sum[:])}, err
 }
 
 // occupyConnection opens a connection that has sent a large frame, and has a session in every group and more
@@ -125,6 +133,37 @@ func leaveUnread(ctx context.Context, e *transport.Endpoint, address, key string
 		_, _ = sendRequests(ctx, e, address, requests) // the member closes connections when its buffers are full
 		time.Sleep(errorDelay)
 	}
+}
+
+// startEmptyBatches opens connections that hold nothing, and sends empty batches on each until ctx
+// ends. A batch counts as completed once it is sent.
+func (s *floodService) startEmptyBatches(ctx context.Context, cfg FloodConfig, connections int) error {
+	const interval = 100 * time.Millisecond // without it, this process would use up the processors
+	id := transport.Identity{Cluster: clusterName, Client: floodName}
+	e, err := transport.New(ctx, transport.Config{Identity: id, TLS: tlsFiles(cfg.Certs, id), Version: protocolVersion})
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, func() { e.Close() })
+	conns := make([]*wireConn, connections)
+	for i := range conns {
+		if conns[i], err = sendRequests(ctx, e, cfg.Addresses[i%len(cfg.Addresses)], nil); err != nil {
+			return err
+		}
+	}
+	s.started = time.Now()
+	for _, conn := range conns {
+		batch := statemachine.Batch{Session: math.MaxUint32, Owner: conn.owner}
+		s.repeat(ctx, func() error {
+			time.Sleep(interval)
+			batch.Number++
+			request := wireRequest{Op: opPropose, Group: 1 + int(batch.Number)%member.DefaultGroups}
+			request.Batch, _ = statemachine.AppendBatch(nil, batch) // it is within the limits
+			data, _ := cbor.Marshal(request)
+			return conn.Send(data)
+		})
+	}
+	return nil
 }
 
 // Occupy implements MultiTenant.

@@ -20,6 +20,7 @@ const (
 	FloodConnections Flood = "connections"
 	FloodLists       Flood = "lists"
 	FloodAttaches    Flood = "attaches"
+	FloodBatches     Flood = "batches"
 )
 
 // Sharer is a Cluster that supports the noisy workloads, in which two services share it.

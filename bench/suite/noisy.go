@@ -37,9 +37,10 @@ func noisyWorkloads() []Workload {
 	list := []Workload{noisy(NoisyQuiet, "alone", "")}
 	for _, kind := range []driver.Flood{
 		driver.FloodAcquires, driver.FloodReads, driver.FloodWatches, driver.FloodConnections, driver.FloodLists, driver.FloodAttaches,
+		driver.FloodBatches,
 	} {
 		w := noisy("noisy-"+string(kind), "while another service floods the cluster with "+string(kind), kind)
-		if kind == driver.FloodLists || kind == driver.FloodAttaches {
+		if kind == driver.FloodLists || kind == driver.FloodAttaches || kind == driver.FloodBatches {
 			w.Systems = []string{"clients"}
 		}
 		list = append(list, w)
