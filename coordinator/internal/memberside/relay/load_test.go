@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
 	sm "github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -481,4 +482,22 @@ func TestServer_HolderIsNotChargedToTenant(t *testing.T) {
 			c.commit()
 		}
 	})
+}
+
+func TestBatchAllowance_EndsWithRequests(t *testing.T) {
+	var a batchAllowance
+	const requests = 100
+	for i := range token.Token(requests) {
+		a.observe([]sm.Event{sm.Queued{Token: i + 1}})
+	}
+	for i := range token.Token(requests) {
+		require.True(t, a.hasRequests())
+		a.observe([]sm.Event{sm.Granted{Token: i + 1}, sm.Ended{}})
+		a.refund()
+	}
+	require.False(t, a.hasRequests())
+	for range renewalBurst {
+		require.True(t, a.take())
+	}
+	require.False(t, a.take())
 }

@@ -103,7 +103,7 @@ func (p *proposer) submitBatch(data []byte, batch statemachine.Batch, a *batchAl
 	c := p.c
 	renewal := batch.Number > 0 && len(batch.Commands) == 0
 	return p.submit(maphash.Bytes(c.s.seed, data), func(room int) entry {
-		e := entry{holder: a.holder.Load()}
+		e := entry{holder: a.hasRequests()}
 		if hasAcquires(batch) {
 			e.offered = len(data)
 		}

@@ -37,7 +37,8 @@ const (
 	// 100. The rest is for sessions that send without it, such as one that rarely locks.
 	acquirePercent = 150
 	// maxRenewalBytes is the size up to which a holder's entry without acquires counts as a renewal.
-	// A holder that has just sent a release, or a batch that was truncated, relies on that instead.
+	// Every batch renews its session, so a holder that has just sent a release sends no empty batch.
+	// If that release waited for the window, the holder would lose its other leases.
 	maxRenewalBytes = 128
 	// maxRenewals is the number of renewals that a holder may have in progress outside the window.
 	maxRenewals = 2
@@ -176,13 +177,35 @@ func (s *sender) submit(id uint64, build func(room int) entry) bool {
 	}
 	s.waiting = append(s.waiting, e)
 	if len(s.waiting) == 1 {
-		if e.isRenewal() && len(s.proposed) < maxRenewals {
-			q.renewing = append(q.renewing, s)
-		} else {
-			q.turns = append(q.turns, s)
-		}
+		s.enqueue()
 	}
 	return true
+}
+
+// enqueue adds a sender that has waiting entries to queue.renewing or queue.turns.
+func (s *sender) enqueue() {
+	if s.mayRenew() {
+		s.q.renewing = append(s.q.renewing, s)
+	} else {
+		s.q.turns = append(s.q.turns, s)
+	}
+}
+
+// mayRenew reports whether the sender's next entry needs no room in the window.
+func (s *sender) mayRenew() bool {
+	return len(s.waiting) > 0 && s.waiting[0].isRenewal() && len(s.proposed) < maxRenewals
+}
+
+// promote moves a sender from queue.turns to queue.renewing, if an outcome has made room for its
+// renewal. Otherwise one renewal that came too early would make all later ones wait for the window.
+func (s *sender) promote() {
+	if !s.mayRenew() {
+		return
+	}
+	if i := slices.Index(s.q.turns, s); i >= 0 {
+		s.q.turns = slices.Delete(s.q.turns, i, i+1)
+		s.enqueue()
+	}
 }
 
 func (s *sender) isCopy(id uint64) bool {
@@ -249,16 +272,16 @@ func (q *queue) nextProposal(senders *[]*sender, counter *int) func() {
 	*senders = (*senders)[1:]
 	e := s.waiting[0]
 	s.waiting = slices.Delete(s.waiting, 0, 1)
+	start := time.Now()
+	s.proposed = append(s.proposed, proposedEntry{e.id, start})
 	if len(s.waiting) > 0 {
-		q.turns = append(q.turns, s)
+		s.enqueue()
 	}
 	if e.acquires {
 		counter = &q.acquireBytes // submit has counted it
 	} else {
 		q.count(counter, e.bytes)
 	}
-	start := time.Now()
-	s.proposed = append(s.proposed, proposedEntry{e.id, start})
 	written := sched.logBytes()
 	load := sched.load
 	sample := sched.sizer.begin(start, q.load(), load-q.load())
@@ -274,6 +297,7 @@ func (q *queue) nextProposal(senders *[]*sender, counter *int) func() {
 		i := slices.Index(s.proposed, proposedEntry{e.id, start})
 		s.proposed = slices.Delete(s.proposed, i, i+1)
 		q.count(counter, -e.bytes)
+		s.promote()
 	}
 	return func() { e.propose(done) }
 }

@@ -118,6 +118,9 @@ func TestScheduler_ManyHoldersRenewAtOnce(t *testing.T) {
 			}
 		}
 		require.Equal(t, 1+holders*maxRenewals, len(f.proposed))
+
+		f.pending[1](errStopped) // the holder's last renewal can now use its own room
+		require.Equal(t, 2+holders*maxRenewals, len(f.proposed))
 	})
 }
 

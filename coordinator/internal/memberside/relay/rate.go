@@ -3,7 +3,7 @@ package relay
 import (
 	"context"
 	"runtime"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/token"
 )
 
 const (
@@ -175,10 +176,12 @@ func (c *serverConn) limitExcess() {
 // each connection would grow with their number. So the allowance follows from the requests that the
 // group has granted or queued for the session.
 type batchAllowance struct {
-	balance  atomic.Int64  // the batches that are left, apart from renewals
-	holder   atomic.Bool   // the session has had a request during this connection
-	opened   bool          // the peer has asked to open a session; accessed only by the reader
-	renewals *rate.Limiter // applies only to a holder
+	mu       sync.Mutex
+	requests int           // the session's leases and waiters
+	newest   token.Token   // of those requests
+	balance  int           // the batches that are left, apart from renewals
+	opened   bool          // the peer has asked to open a session
+	renewals *rate.Limiter // applies only while the session has requests
 }
 
 // batchAllowance returns the connection's allowance for a group. Only the reader may call it.
@@ -194,32 +197,88 @@ func (c *serverConn) batchAllowance(group statemachine.GroupID) *batchAllowance 
 
 // addOpen allows the first request to open a session.
 func (a *batchAllowance) addOpen() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
 	if !a.opened {
 		a.opened = true
-		a.balance.Add(1)
+		a.addLocked(1)
 	}
 }
 
-// addRequests records that the session has n more requests.
-func (a *batchAllowance) addRequests(n int) {
-	if n > 0 {
-		a.holder.Store(true)
-		a.balance.Add(int64(n) * batchesPerRequest)
+// install records the number of the session's requests. Only an increase adds to the balance, so
+// that a peer gains nothing by attaching again and again.
+func (a *batchAllowance) install(requests int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.setRequestsLocked(requests)
+}
+
+// observe counts the requests that begin or end with events.
+func (a *batchAllowance) observe(events []statemachine.Event) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	requests := a.requests
+	for _, e := range events {
+		var t token.Token
+		switch e := e.(type) {
+		case statemachine.Granted:
+			t = e.Token
+		case statemachine.Queued:
+			t = e.Token
+		case statemachine.Ended:
+			requests--
+		}
+		if t > a.newest { // the grant of a waiter repeats its token
+			a.newest = t
+			requests++
+		}
+		a.setRequestsLocked(max(0, requests))
 	}
+}
+
+func (a *batchAllowance) setRequestsLocked(requests int) {
+	added := max(0, requests-a.requests)
+	a.requests = requests
+	a.addLocked(added * batchesPerRequest)
+}
+
+// addLocked adds to the balance, up to what the present requests may need. Otherwise a connection
+// could save up for a flood.
+func (a *batchAllowance) addLocked(batches int) {
+	a.balance = min(a.balance+batches, a.requests*batchesPerRequest+renewalBurst)
 }
 
 // refund allows the copy of a batch that has failed. Otherwise the retries for a group without a
 // quorum would make the reader wait, and with it the renewals for all other groups.
-func (a *batchAllowance) refund() { a.balance.Add(1) }
+func (a *batchAllowance) refund() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.addLocked(1)
+}
+
+func (a *batchAllowance) hasRequests() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.requests > 0
+}
+
+// take uses up the allowance for one batch, and reports whether there was any.
+func (a *batchAllowance) take() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.requests > 0 && a.renewals.Allow() {
+		return true
+	}
+	if a.balance == 0 {
+		return false
+	}
+	a.balance--
+	return true
+}
 
 // limitBatches is like limitExcess, for a batch without acquires that has been accepted.
 func (c *serverConn) limitBatches(a *batchAllowance) {
-	if c.tenant.Member != 0 || a.holder.Load() && a.renewals.Allow() {
-		return
+	if c.tenant.Member == 0 && !a.take() {
+		_ = c.rates.batches.Wait(c.ctx) // fails only if the connection is closed
 	}
-	if a.balance.Load() > 0 { // only the reader lowers it
-		a.balance.Add(-1)
-		return
-	}
-	_ = c.rates.batches.Wait(c.ctx) // fails only if the connection is closed
 }

@@ -515,14 +515,12 @@ type subscriber struct {
 }
 
 func (s subscriber) Applied(index statemachine.Index, events []statemachine.Event) {
+	s.batches.observe(events)
 	for _, e := range events {
-		switch e := e.(type) {
-		case statemachine.Granted, statemachine.Queued:
-			s.batches.addRequests(1)
-		case statemachine.Applied:
-			if e.Dropped > 0 && s.c.s.Lose.Message(hooks.TruncationReport) {
-				s.c.close(errors.New("injected loss of an event")) // a connection never skips one
-			}
+		applied, ok := e.(statemachine.Applied)
+		if ok && applied.Dropped > 0 && s.c.s.Lose.Message(hooks.TruncationReport) {
+			// A connection delivers all events in order, so an event is lost only with its connection.
+			s.c.close(errors.New("injected loss of an event"))
 		}
 	}
 	wrapped, size := wire.WrapEvents(events)
@@ -535,9 +533,7 @@ func (s subscriber) Applied(index statemachine.Index, events []statemachine.Even
 // Installed sends state in pages of statePageSize requests, because a whole state may not fit in a
 // frame. A state without requests takes one page. remote.Conn joins the pages.
 func (s subscriber) Installed(state statemachine.SessionState) {
-	if !s.batches.holder.Load() { // or each attach would add to the allowance
-		s.batches.addRequests(len(state.Requests))
-	}
+	s.batches.install(len(state.Requests))
 	for more := true; more; {
 		n := min(len(state.Requests), statePageSize)
 		page := state
