@@ -365,11 +365,6 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 		}
 		if r.try {
 			r.timer.waitFor(part.group)
-		}
-		// A request with an ID has no deadline, because later callers can join it. If the session
-		// shed it when its first caller gave up, the others would wait for a request that is never
-		// sent, for as long as their calls overlap.
-		if r.try && r.id == "" {
 			req.Deadline = min(deadline, c.now().Add(c.responseTimeout())) // the timer sets no deadline on ctx
 		}
 		req.Claims = part.claims

@@ -308,8 +308,8 @@ func TestGroup_BacklogElsewhereHoldsUpOnlyAcquires(t *testing.T) {
 	})
 }
 
-// Overlapping tries keep their shared request alive after the first of them has given up.
-func TestGroup_OverloadDoesNotShedSharedRequest(t *testing.T) {
+// The request that overlapping tries share is shed at the deadline of the first.
+func TestGroup_SharedTrySucceedsAfterOverload(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		groups := c.view().groups
 		groups[1].backlogSource.Store(1) // group 1 gets no credit

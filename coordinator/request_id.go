@@ -50,7 +50,11 @@ func (t *dedupTable) acquire(ctx context.Context, r *request) (*leaseState, erro
 			return nil, err
 		}
 		if e != nil {
-			if err := t.wait(ctx, e, r); err != nil {
+			err := t.wait(ctx, e, r)
+			if err != nil && ctx.Err() == nil && e.canceled { // e is done, so it no longer changes
+				continue // its first caller has given up; see leave
+			}
+			if err != nil {
 				return nil, err
 			}
 			if e.lease.deliver() == nil {
@@ -265,7 +269,7 @@ func (t *dedupTable) wait(ctx context.Context, e *dedupEntry, r *request) error 
 		if context.Cause(ctx) == errNoResponse {
 			reason = errNoResponse // a responseTimer cancels its context
 		}
-		if t.leave(e, fmt.Errorf("%w: %w", errAllCanceled, reason)) {
+		if t.leave(e, r, fmt.Errorf("%w: %w", errAllCanceled, reason)) {
 			return r.error(OutcomeUnknown, fmt.Errorf("request %q: %w", r.id, e.lease.canceledError(ctx)))
 		}
 	}
@@ -274,14 +278,18 @@ func (t *dedupTable) wait(ctx context.Context, e *dedupEntry, r *request) error 
 
 // leave removes a caller and cancels the request if none remain. It does nothing
 // and returns false if the result is already available.
-func (t *dedupTable) leave(e *dedupEntry, cause error) bool {
+//
+// A try is also canceled when its first caller leaves, and the others then start a new one. The
+// request has that caller's deadline, so an overloaded session may have shed it. Later callers
+// would otherwise wait for a request that is never sent, for as long as their calls overlap.
+func (t *dedupTable) leave(e *dedupEntry, r *request, cause error) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if wait.IsClosed(e.done) {
 		return false
 	}
 	e.callers--
-	if e.callers == 0 {
+	if e.callers == 0 || r.try && r == e.request {
 		e.canceled = true
 		e.cancel(cause)
 	}

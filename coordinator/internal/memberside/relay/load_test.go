@@ -477,6 +477,9 @@ func TestServer_HolderIsNotChargedToTenant(t *testing.T) {
 		go c.Run(c.sink, c.setCluster)
 		c.Attach(1)
 		c.take()
+		for range 2 * renewalBurst { // the excess must not hold up the renewals below
+			c.Propose(2, encodeBatch(c.next()), 0, nil)
+		}
 		for range 5 * renewalBurst {
 			time.Sleep(f.cluster.Config.ElectionTimeout)
 			c.commit()
@@ -493,7 +496,6 @@ func TestBatchAllowance_EndsWithRequests(t *testing.T) {
 	for i := range token.Token(requests) {
 		require.True(t, a.hasRequests())
 		a.observe([]sm.Event{sm.Granted{Token: i + 1}, sm.Ended{}})
-		a.refund()
 	}
 	require.False(t, a.hasRequests())
 	for range renewalBurst {

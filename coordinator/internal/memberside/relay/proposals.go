@@ -41,38 +41,43 @@ func (c *serverConn) proposer(group statemachine.GroupID) *proposer {
 // propose checks a batch and submits it. Empty data asks to open a session. The result is false if the
 // batch was ignored; see sender.submit. The process then resends it after a timeout.
 func (p *proposer) propose(data []byte, delay time.Duration) (bool, error) {
-	a := p.c.batchAllowance(p.group)
-	accepted, acquires, err := p.accept(data, delay, a)
-	if accepted && !acquires {
-		p.c.limitBatches(a)
+	accepted, pause, err := p.accept(data, delay)
+	if pause > 0 {
+		wait.Sleep(p.c.ctx, pause)
 	}
 	return accepted, err
 }
 
-// accept is the part of propose that may hold a slot of Server.decoding. It also reports whether
-// the peer sent any acquires.
-func (p *proposer) accept(data []byte, delay time.Duration, a *batchAllowance) (accepted, acquires bool, _ error) {
+// accept is the part of propose that may hold a slot of Server.decoding. See admitBatch for pause.
+func (p *proposer) accept(data []byte, delay time.Duration) (accepted bool, pause time.Duration, _ error) {
 	c := p.c
+	a := c.batchAllowance(p.group)
 	if len(data) == 0 {
 		a.addOpen()
-		return p.submitBatch(c.s.openBatch(c.owner, c.process), statemachine.Batch{}, a), false, nil
+		admitted, pause := c.admitBatch(a)
+		return admitted && p.submitBatch(c.s.openBatch(c.owner, c.process), statemachine.Batch{}, a), pause, nil
 	}
 	// A decoded batch can take 24 times its size, so only a few large ones are handled at a time.
 	if len(data) > smallBytes {
 		if err := c.s.decoding.Acquire(c.ctx, c.tenant); err != nil {
-			return false, false, err
+			return false, 0, err
 		}
 		defer c.s.decoding.Release()
 	}
 	batch, err := statemachine.DecodeBatch(data)
 	if err != nil {
-		return false, false, err
+		return false, 0, err
 	}
 	if err := c.s.checkBatch(c.owner, p.group, data, batch); err != nil {
-		return false, false, err
+		return false, 0, err
 	}
-	acquires = hasAcquires(batch) // before submitBatch replaces any
-	return p.holdBack(data, batch, delay, a) || p.submitBatch(data, batch, a), acquires, nil
+	if !hasAcquires(batch) {
+		var admitted bool
+		if admitted, pause = c.admitBatch(a); !admitted {
+			return false, 0, nil
+		}
+	}
+	return p.holdBack(data, batch, delay, a) || p.submitBatch(data, batch, a), pause, nil
 }
 
 // holdBack arranges for a renewal to be submitted within delay, and reports whether it did. It does
@@ -121,9 +126,6 @@ func (p *proposer) submitBatch(data []byte, batch statemachine.Batch, a *batchAl
 			c.s.propose(p.group, data, done, func(err error) {
 				c.buffered.Add(-wire.ItemBytes - len(data) - goroutineBytes)
 				p.idle.Store(renewal && err == nil)
-				if err != nil && e.offered == 0 {
-					a.refund()
-				}
 				if err != nil {
 					c.sendNotice() // a pending change tells the peer to resend, or to use another member
 				}

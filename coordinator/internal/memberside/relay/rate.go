@@ -248,14 +248,6 @@ func (a *batchAllowance) addLocked(batches int) {
 	a.balance = min(a.balance+batches, a.requests*batchesPerRequest+renewalBurst)
 }
 
-// refund allows the copy of a batch that has failed. Otherwise the retries for a group without a
-// quorum would make the reader wait, and with it the renewals for all other groups.
-func (a *batchAllowance) refund() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.addLocked(1)
-}
-
 func (a *batchAllowance) hasRequests() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -276,9 +268,20 @@ func (a *batchAllowance) take() bool {
 	return true
 }
 
-// limitBatches is like limitExcess, for a batch without acquires that has been accepted.
-func (c *serverConn) limitBatches(a *batchAllowance) {
-	if c.tenant.Member == 0 && !a.take() {
-		_ = c.rates.batches.Wait(c.ctx) // fails only if the connection is closed
+// admitBatch charges a batch without acquires, and reports whether it may be submitted. The reader
+// must then wait for pause, which makes the peer wait too.
+//
+// A connection with a lease is never paused. Suppose that a tenant's processes call LookupRequest
+// faster than its limit allows. Their renewals would wait behind those calls, and they would lose
+// their leases. The excess batches are ignored instead, and the process sends them again later.
+func (c *serverConn) admitBatch(a *batchAllowance) (admitted bool, pause time.Duration) {
+	if c.tenant.Member != 0 || a.take() {
+		return true, 0
 	}
+	for _, other := range c.batchAllowances {
+		if other.hasRequests() {
+			return c.rates.batches.Allow(), 0
+		}
+	}
+	return true, c.rates.batches.Reserve().Delay()
 }
