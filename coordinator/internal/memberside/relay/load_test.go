@@ -447,6 +447,7 @@ func TestServer_LimitsBatchesWithoutEffect(t *testing.T) {
 					}
 					time.Sleep(time.Second / excessBatchesPerSecond)
 				}
+				synctest.Wait() // the paused connections resume at this instant
 				require.InEpsilon(f, excessBatchesBurst+excessBatchesPerSecond, f.host.Proposals.Load(), 0.05)
 			})
 		})

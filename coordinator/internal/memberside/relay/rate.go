@@ -27,6 +27,9 @@ const (
 	// The limit on a tenant's batches without acquires beyond the allowances of its sessions.
 	excessBatchesPerSecond = 1000
 	excessBatchesBurst     = 500
+	// Paused connections resume at multiples of resumePeriod. If their batches were evenly spaced,
+	// each would need its own Raft messages and syncs.
+	resumePeriod = 100 * time.Millisecond
 
 	// The parts of a batchAllowance.
 	batchesPerRequest   = 3 // to confirm its use, to renew it on demand, and to end it
@@ -283,5 +286,11 @@ func (c *serverConn) admitBatch(a *batchAllowance) (admitted bool, pause time.Du
 			return c.rates.batches.Allow(), 0
 		}
 	}
-	return true, c.rates.batches.Reserve().Delay()
+	pause = c.rates.batches.Reserve().Delay()
+	if pause == 0 {
+		return true, 0
+	}
+	now := time.Now()
+	resume := now.Add(pause + resumePeriod).Truncate(resumePeriod)
+	return true, resume.Sub(now)
 }
