@@ -252,12 +252,14 @@ func (w *Worker) Release(lease *Lease) {
 	unknown := errors.As(err, &e) && e.Outcome == coordinator.OutcomeUnknown
 	deadline := w.ShutdownDeadline.Load()
 	shutdownExpired := deadline != nil && !time.Now().Before(*deadline)
+	twoElections := w.MinTTL / 2
+	shutdownWaited := deadline != nil && time.Since(start) >= twoElections
 	switch {
 	case err == nil, errors.Is(err, coordinator.ErrLeaseLost):
 	case errors.Is(err, coordinator.ErrClosed) && w.Crashed.Load():
-	case unknown && errors.Is(err, coordinator.ErrClosed) && shutdownExpired:
-		// The group has no quorum, so Release waits for up to one TTL, and Shutdown waits with it.
-		// If the deadline of Shutdown comes first, it stops the coordinator.
+	case unknown && errors.Is(err, coordinator.ErrClosed) && (shutdownWaited || shutdownExpired):
+		// The group has no quorum, so the release cannot commit. Shutdown gives it two election
+		// timeouts, unless its own deadline comes first, and then stops the coordinator.
 	case unknown && errors.Is(err, context.DeadlineExceeded) && ctx.Err() != nil:
 	case unknown && errors.Is(err, coordinator.ErrUnavailable) && time.Since(start) >= w.MinTTL:
 	default:
