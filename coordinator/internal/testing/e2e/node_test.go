@@ -230,11 +230,13 @@ func (n *Node) Close(Empty, *Empty) error {
 
 // Shutdown shuts down the coordinator while the workers are still using it.
 func (n *Node) Shutdown(Empty, *Empty) error {
-	if n.pool != nil {
-		n.pool.Stopping.Store(true)
-	}
 	ctx, cancel := waitContext()
 	defer cancel()
+	if n.pool != nil {
+		deadline, _ := ctx.Deadline()
+		n.pool.ShutdownDeadline.Store(&deadline)
+		n.pool.Stopping.Store(true)
+	}
 	err := n.coord.Shutdown(ctx)
 	if n.pool != nil {
 		err = errors.Join(err, n.pool.stop())
