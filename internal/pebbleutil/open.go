@@ -11,7 +11,6 @@ import (
 	"errors"
 	"io/fs"
 	"strings"
-	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -23,9 +22,10 @@ import (
 // DBFormat is Pebble's part of the stored format.
 const DBFormat = pebble.FormatTableFormatV6
 
-// Options returns the options that every use of the store needs.
+// Options returns the options that every use of the store needs. It sets no experimental option,
+// because a program can upgrade Pebble to a release in which those have changed.
 func Options(fsys vfs.FS, memTableBytes uint64) *pebble.Options {
-	opts := &pebble.Options{
+	return &pebble.Options{
 		FS:                 fsys,
 		Logger:             Logger{},
 		EventListener:      &pebble.EventListener{},
@@ -33,8 +33,6 @@ func Options(fsys vfs.FS, memTableBytes uint64) *pebble.Options {
 		MemTableSize:       memTableBytes,
 		MaxOpenFiles:       128,
 	}
-	opts.Experimental.FileCacheShards = 1
-	return opts
 }
 
 // Open opens or creates the database in the directory of h, and makes it report its failures to h.
@@ -45,7 +43,6 @@ func Options(fsys vfs.FS, memTableBytes uint64) *pebble.Options {
 // directory stays locked only if Pebble finds one of its own invariants violated.
 func Open(h *Health, opts *pebble.Options) (*pebble.DB, error) {
 	h.configure(opts)
-	sched := newScheduler()
 	var db *pebble.DB
 	opened := make(chan error, 1)
 	go func() { // Logger.Fatalf may block this goroutine forever
@@ -53,7 +50,6 @@ func Open(h *Health, opts *pebble.Options) (*pebble.DB, error) {
 			if err := cmp.Or(create(h.dir, opts), h.Err()); err != nil {
 				return err
 			}
-			opts.Experimental.CompactionScheduler = sched
 			db, err = pebble.Open(h.dir, opts)
 			return err
 		})
@@ -70,7 +66,6 @@ func Open(h *Health, opts *pebble.Options) (*pebble.DB, error) {
 		_ = db.Close() // any error is a consequence of err
 		return nil, err
 	}
-	sched.start()
 	return db, nil
 }
 
@@ -87,7 +82,6 @@ func create(dir string, opts *pebble.Options) error {
 		return err
 	}
 	first := opts.Clone()
-	first.Experimental.CompactionScheduler = newScheduler()
 	first.DisableTableStats = true // the collector goroutine leaks if Open fails
 	db, err := pebble.Open(dir, first)
 	if err != nil {
@@ -148,39 +142,4 @@ func ReadFormatMarker(fsys vfs.FS, dir string) (string, error) {
 		return "", nil
 	}
 	return text, err
-}
-
-// scheduler delays compactions until pebble.Open has returned. If Open failed
-// after starting one, the compaction would use closed resources and crash the
-// process.
-//
-// Like Pebble's default scheduler, it runs one compaction at a time. The default
-// also runs a 10 Hz ticker to detect limit changes, and leaks it when Open fails.
-// The variant embedded here has no ticker.
-type scheduler struct {
-	*pebble.ConcurrencyLimitScheduler
-	started atomic.Bool
-}
-
-func newScheduler() *scheduler {
-	return &scheduler{ConcurrencyLimitScheduler: pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()}
-}
-
-// TrySchedule implements pebble.CompactionScheduler.
-func (s *scheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
-	if !s.started.Load() {
-		return false, nil
-	}
-	return s.ConcurrencyLimitScheduler.TrySchedule()
-}
-
-// start enables compactions. Pebble does not ask again for a compaction that
-// TrySchedule denied during Open; it waits for the scheduler to grant it. The
-// embedded scheduler looks for waiting compactions when a grant is released, so
-// start takes one grant and releases it.
-func (s *scheduler) start() {
-	s.started.Store(true)
-	if ok, grant := s.TrySchedule(); ok {
-		grant.Done()
-	}
 }

@@ -190,30 +190,6 @@ func TestOpen_FaultSweepAfterFlush(t *testing.T) {
 	require.Greater(t, failures, 20)
 }
 
-// Flushing the WAL during Open can make a compaction due. It must not start, because
-// Open may still fail and close the resources it uses.
-func TestOpen_FailureStartsNoCompaction(t *testing.T) {
-	disk := vfs.NewCrashableMem()
-	opts := options(disk)
-	opts.DisableAutomaticCompactions = true
-	db, err := open("db", opts)
-	require.NoError(t, err)
-	for i := range 8 {
-		require.NoError(t, db.Set([]byte("key"), fmt.Append(nil, i), pebble.Sync))
-		require.NoError(t, db.Flush())
-	}
-	require.NoError(t, db.Set([]byte("key"), []byte("last"), pebble.Sync))
-	for range 50 {
-		crash := disk.CrashClone(vfs.CrashCloneCfg{})
-		// Open renames the OPTIONS file as one of its last steps.
-		_, err := open("db", options(pebbletest.FailIf(crash, syscall.EIO, func(op errorfs.Op) bool {
-			return op.Kind == errorfs.OpRename
-		})))
-		require.ErrorIs(t, err, syscall.EIO)
-	}
-	require.NoError(t, db.Close())
-}
-
 // Flushes, compactions and manifest rotations sync the directory through separate
 // handles, and a failed sync can lose the files of any of them.
 func TestFailStopFS_DirectorySyncErrorIsPermanent(t *testing.T) {

@@ -59,7 +59,6 @@ func verify(fsys vfs.FS, dir string, read func(*pebble.DB) error) (exists bool, 
 	opts.Lock = lock
 	opts.ReadOnly = true
 	opts.DisableTableStats = true
-	opts.Experimental.CompactionScheduler = newScheduler()
 	opts.EnsureDefaults()
 	db, err := pebble.Open(dir, opts)
 	if errors.Is(err, pebble.ErrDBDoesNotExist) {
