@@ -101,6 +101,8 @@ type Config struct {
 
 	// maxRetainedBytes replaces the constant of that name in tests.
 	maxRetainedBytes uint64
+	// dragonboat is the linked version of Dragonboat. Open sets it, unless a test has.
+	dragonboat string
 	// workers is the result of engineWorkers. Open sets it.
 	workers uint64
 	// failure is shared by the parts of a Node. Open sets it.

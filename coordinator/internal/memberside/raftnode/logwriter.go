@@ -29,6 +29,16 @@ const (
 type logWriter struct {
 	timedLog
 	rules *messageRules
+	// direct turns background writes off, for a version of Dragonboat that we have not audited.
+	//
+	// SAFETY. Background writes need Dragonboat to see our changes to the argument of SaveRaftState,
+	// which its interface does not promise:
+	//
+	//  1. A program upgrades Dragonboat to a version that passes a copy of the updates.
+	//  2. hideUnsynced removes an unsynced entry from the copy. Dragonboat acknowledges and applies
+	//     the original, and a caller gets its lock.
+	//  3. The members lose power, restart without the entry, and grant the key again.
+	direct bool
 
 	mu      sync.Mutex
 	running *logWrite // nil if there is no background write
@@ -50,7 +60,7 @@ func (w *logWriter) SaveRaftState(updates []raftpb.Update, worker uint64) error 
 	defer step.saves.Add(1)
 
 	unwritten := step.buffer[:0]
-	mustWait := w.writes.isFast() // waiting then costs less than another step
+	mustWait := w.direct || w.writes.isFast() // a fast write costs less than another step
 	for i := range updates {
 		r := w.groups.get(updates[i].ShardID) // it is not deleted while a step worker has it
 		u, ordinary := r.tail.take(&updates[i])

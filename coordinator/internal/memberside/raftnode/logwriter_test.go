@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"fmt"
+	"log/slog"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -105,6 +107,25 @@ func TestLogWriter_NothingPrecedesSync(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestLogWriter_UnauditedDragonboatWritesDirectly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log testutil.Buffer
+		c := startSlowDisks(t, 1, withConfig(func(cfg *Config) {
+			cfg.dragonboat = "v4.0.1"
+			cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		}))
+		require.Regexp(t, "WARN.*not been audited.*v4.0.1", log.String())
+		before := c.applied()[0]
+		c.hung[1].Store(true)
+		c.proposeAsync()
+		c.proposeAsync()
+		require.Equal(t, before+1, c.peers[1].node.replica(1).tail.last.Load(), "the step worker did not wait for the first sync")
+		c.hung[1].Store(false)
+		time.Sleep(5 * syncTime)
+		require.Equal(t, before+2, c.applied()[0])
+	})
 }
 
 func TestLogWriter_VoteWaitsForEarlierWrites(t *testing.T) {

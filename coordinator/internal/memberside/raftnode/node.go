@@ -66,6 +66,13 @@ func Open(cfg Config) (*Node, error) {
 	if err := raftdir.Preflight(); err != nil {
 		return nil, err
 	}
+	if cfg.dragonboat == "" {
+		cfg.dragonboat = linkedDragonboat()
+	}
+	if cfg.dragonboat != auditedDragonboat {
+		cfg.Logger.Warn("this version of Dragonboat has not been audited, so the Raft log is written directly, which is slower on slow disks",
+			"version", cfg.dragonboat, "fix", "go get "+dragonboatPath+"@"+auditedDragonboat)
+	}
 	cfg.workers = engineWorkers(runtime.GOMAXPROCS(0), len(cfg.Catalog.Groups))
 	cfg.failure = newFailure()
 	n := &Node{

@@ -36,7 +36,8 @@ func newLogFactory(cfg Config, factory config.LogDBFactory, rules *messageRules)
 		onWrite:  cfg.OnLogWrite,
 		onSynced: cfg.OnLogSynced,
 	}
-	return &logFactory{LogDBFactory: factory, log: &logWriter{timedLog: timed, rules: rules}}
+	writer := &logWriter{timedLog: timed, rules: rules, direct: cfg.dragonboat != auditedDragonboat}
+	return &logFactory{LogDBFactory: factory, log: writer}
 }
 
 // Create implements config.LogDBFactory.
