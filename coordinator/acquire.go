@@ -45,6 +45,9 @@ import (
 // If ctx ends while the request is queued, the error text names a holder. It omits
 // the holder if the process switched members before it learned that the request was queued.
 //
+// After 5 seconds in the queue, Acquire logs one warning that names a holder. A process logs about
+// 10 such warnings a minute at most.
+//
 // Acquire costs one Raft commit, which concurrent requests to the group share.
 func (c *Coordinator) Acquire(ctx context.Context, key string, opts ...AcquireOption) (*Lease, error) {
 	return newLease(c.acquire(ctx, "Acquire", []string{key}, false, opts))
@@ -340,7 +343,7 @@ func (c *Coordinator) acquireGroups(ctx context.Context, r *request, s *leaseSta
 func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState) callResult {
 	holding := r.enclosingLeases()
 	req := session.Request{
-		Wait: !r.try, TTL: r.ttl, MaxHold: r.maxHold, Began: r.began,
+		Wait: !r.try, TTL: s.ttl, MaxHold: r.maxHold, Began: r.began,
 		RequestID: r.id, Metadata: r.metadata, Trace: r.trace, MaxWaiters: uint64(c.cfg.Limits.MaxWaiters),
 		Options: statemachine.Options{
 			Permits:   uint32(r.permits),
@@ -488,6 +491,7 @@ type call struct {
 	result    chan callResult       // buffered, so the group goroutine never blocks
 	conflicts []statemachine.Holder // set before a rejection is sent to result
 	early     *groupLease           // the grant, if it came before its turn; guarded by owner.mu
+	longWait  *time.Timer           // runs logLongWait; nil until queued; only for the group goroutine
 	completed bool                  // only for the group goroutine
 	queues    bool                  // the request waits if its keys are locked
 	tentative bool                  // a grant must be confirmed or withdrawn
@@ -530,7 +534,7 @@ func (cl *call) submit(req session.Request) {
 // cancel withdraws the request, whether or not it has been granted.
 func (cl *call) cancel() {
 	cl.group.inputs.Put(func(s *session.Session, now clock.Instant) {
-		cl.completed = true
+		cl.markCompleted()
 		s.Cancel(cl.ref, now)
 	})
 }
@@ -538,10 +542,39 @@ func (cl *call) cancel() {
 // complete delivers the first result and ignores later ones. Only the group goroutine calls it.
 func (cl *call) complete(result callResult) {
 	if !cl.completed {
-		cl.completed = true
+		cl.markCompleted()
 		cl.group.woken++
 		cl.result <- result
 	}
+}
+
+// markCompleted records that the caller waits no longer. Only the group goroutine calls it.
+func (cl *call) markCompleted() {
+	cl.completed = true
+	if cl.longWait != nil {
+		cl.longWait.Stop()
+	}
+}
+
+const (
+	// longWait is the time in a queue after which a call logs who holds its key. It is well below
+	// DefaultTTL, so that the record also explains a wait for the lease of a crashed process.
+	longWait = 5 * time.Second
+	// longWaitLogsPerMinute keeps thousands of waiters from filling the log.
+	longWaitLogsPerMinute = 10
+)
+
+// logLongWait logs who holds the call's keys. Acquire waits without a time limit, so a program
+// whose key is never released would otherwise hang without a message.
+func (cl *call) logLongWait() {
+	g := cl.group
+	// In an outage, the last known holder may not be the reason for the wait.
+	if g.view.err() != nil || g.failing() || !g.c.longWaitLogs.Allow() {
+		return
+	}
+	_, cause := cl.blockers()
+	waited := time.Since(cl.began).Round(time.Second)
+	g.c.logger.Warn("still waiting for a key", "key", formatKeys(cl.owner.keys), "waited", waited, "cause", cause)
 }
 
 // wait returns the call's result. It cancels the call if ctx is done, abort delivers an error,
@@ -589,18 +622,24 @@ func (cl *call) canceledError(ctx context.Context) error {
 		}
 		return g.view.interrupted(cause, time.Since(cl.began))
 	}
-	holders := slices.DeleteFunc(cl.holders(), cl.sharesWith)
+	holders, description := cl.blockers()
+	return lockedAtDeadline(ctx, holders, fmt.Errorf("%s: %w", description, err))
+}
+
+// blockers returns the holders that a queued call waits for, and a description of them.
+func (cl *call) blockers() (holders []Holder, description string) {
+	holders = slices.DeleteFunc(cl.holders(), cl.sharesWith)
 	if len(holders) == 0 {
-		return lockedAtDeadline(ctx, nil, fmt.Errorf("queued behind another request: %w", err))
+		return nil, "queued behind another request"
 	}
-	blocker := holders[0].String() + formatMore(len(holders)-1)
+	description = holders[0].String() + formatMore(len(holders)-1)
 	if len(cl.owner.keys) == 1 {
-		blocker = holders[0].describe() // Error already names the key
+		description = holders[0].describe() // the caller already names the key
 	}
-	if !g.route.Local() {
-		blocker += " (as of the start of the wait)"
+	if !cl.group.route.Local() {
+		description += " (as of the start of the wait)"
 	}
-	return lockedAtDeadline(ctx, holders, fmt.Errorf("%s: %w", blocker, err))
+	return holders, description
 }
 
 // sharesWith reports whether both the call and h want h's key as a shared lock, so that h is

@@ -83,6 +83,7 @@ func (opener) OpenMember(ctx context.Context, cfg ClientConfig, m bridge.Member)
 	c := newCoordinator(cfg, statemachine.Process{Node: m.Node, Instance: m.Name}, hooks.From(ctx))
 	c.configuredElection = m.ElectionTimeout
 	c.configuredMaxTTL = m.MaxTTL
+	c.development = m.Development
 	err := c.openEndpoint(ctx, cfg.TLS, transport.Identity{Cluster: cfg.Cluster, Node: uint64(m.Node)})
 	if err != nil {
 		c.events.close()

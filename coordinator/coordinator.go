@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/router"
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
@@ -46,9 +48,12 @@ type Coordinator struct {
 	events   *dispatcher
 	dedup    dedupTable
 
+	longWaitLogs *rate.Limiter // see call.logLongWait
+
 	configuredElection time.Duration // bridge.Member.ElectionTimeout, or 0 on a client
 	configuredMaxTTL   time.Duration // member.Config.MaxTTL, or 0 on a client
 	usesDefaultTTL     bool          // ClientConfig.TTL was zero
+	development        bool          // member.Config.Development
 	// defaultSecret is the default of WithSecret. It is fixed, so that a repeated Detach has the same handle.
 	defaultSecret string
 
@@ -83,6 +88,7 @@ func newCoordinator(cfg ClientConfig, process statemachine.Process, env hooks.En
 		requests: map[*leaseState]struct{}{},
 	}
 	c.defaultSecret = rand.Text()
+	c.longWaitLogs = rate.NewLimiter(rate.Every(time.Minute/longWaitLogsPerMinute), longWaitLogsPerMinute)
 	c.adminHolder = bridge.HoldAdmin(adminCalls{c})
 	c.logger = c.events.logger.With("node", process.String())
 	if process.IsClient() {

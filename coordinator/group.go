@@ -335,6 +335,9 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 			}
 			cl.queued.Store(&e)
 			cl.markConflict()
+			if cl.longWait == nil && !cl.completed {
+				cl.longWait = time.AfterFunc(longWait, cl.logLongWait)
+			}
 		}
 	case session.Rejected:
 		if cl := g.calls[e.Ref]; cl != nil {

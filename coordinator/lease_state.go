@@ -86,7 +86,7 @@ func (c *Coordinator) newLeaseState(r *request) *leaseState {
 		c:      c,
 		view:   r.view,
 		keys:   r.keys,
-		ttl:    r.ttl,
+		ttl:    c.leaseTTL(r),
 		values: r.values,
 		events: c.newEventState(r),
 		since:  r.began,

@@ -269,7 +269,7 @@ func (c *Coordinator) newEventState(r *request) *eventState {
 		Request:   c.nextRequest.Add(1),
 		Keys:      r.keys,
 		RequestID: r.id,
-		TTL:       r.ttl,
+		TTL:       c.leaseTTL(r),
 		Access:    r.access(r.keys[0]),
 		Context:   r.values,
 	}

@@ -381,3 +381,13 @@ func applyOptions[T any, Option ~func(*T)](o *T, p *problems, opts []Option) {
 		opt(o)
 	}
 }
+
+// leaseTTL returns the TTL of the lease for r. In development that is the longest possible one, so
+// that the lease outlasts a breakpoint. The TTL that r asks for is still validated, or a program
+// could work in development and fail in production.
+func (c *Coordinator) leaseTTL(r *request) time.Duration {
+	if c.development {
+		return protocol.MaxTTL - r.lockDelay
+	}
+	return r.ttl
+}

@@ -298,3 +298,33 @@ func TestConnect_ShortDeadlinesAreNoOutage(t *testing.T) {
 		}
 	})
 }
+
+func TestAcquire_LogsLongWaitOnce(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const message = "still waiting for a key"
+		var log startupLog
+		cluster := harness.New(t, 3, oneGroup)
+		holder := cluster.Node(2)
+		lease, err := holder.Coordinator().Acquire(t.Context(), "report")
+		require.NoError(t, err)
+		c := cluster.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Logger = log.logger() }).Coordinator()
+		waitFor := func(d time.Duration) {
+			_, err := c.Acquire(t.Context(), "report", coordinator.WithWaitTimeout(d))
+			assert.ErrorIs(t, err, coordinator.ErrLocked)
+		}
+
+		waitFor(4 * time.Second)
+		waitFor(20 * time.Second)
+		found := log.records(t, message)
+		require.Len(t, found, 1)
+		require.Equal(t, "WARN", found[0].Level)
+		require.Contains(t, found[0].Cause, fmt.Sprintf("held by %v with token %v", processOf(holder), lease.Token()))
+
+		var waiters sync.WaitGroup
+		for range 100 {
+			waiters.Go(func() { waitFor(6 * time.Second) })
+		}
+		waiters.Wait()
+		require.Len(t, log.records(t, message), 1+10)
+	})
+}

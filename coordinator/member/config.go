@@ -43,17 +43,35 @@ const (
 	Persistent Storage = "persistent"
 )
 
-// Config configures a process that can be a member. All processes of a cluster can have the same one:
+// Config configures a process that can be a member. All processes of a cluster can have the same
+// Config:
 //
-//	member.Config{Dir: dir, Storage: member.Ephemeral, Cluster: "shop", Seeds: []string{"shop-peers:7400"}, TLS: tls}
+//	member.Config{
+//		Dir:     dir,
+//		Storage: member.Persistent,
+//		Cluster: "ledger",
+//		Seeds:   []string{"ledger:7400"},
+//		TLS:     tls,
+//	}
 //
-// A single node needs only Dir and a Size of 1. For other fields, the zero value selects the default.
+// For local development, set only Development. For other fields, the zero value selects the
+// default. docs/configuration.md explains how to choose the values.
 //
-// Groups, Replicas, MaxTTL and Size form the bootstrap
-// config, which must be the same on all members of a new cluster. Afterwards, members
-// use the values that the cluster has stored. Only a recovery changes the first three;
-// see package admin.
+// Groups, Replicas, MaxTTL and Size form the bootstrap config, which must be the same on all
+// members of a new cluster. Afterwards, members use the values that the cluster has stored. Only a
+// recovery changes the first three; see package admin.
 type Config struct {
+	// Development runs a cluster of one, without a network, for a program that you restart and debug
+	// on your own machine. Never set it in production: its locks exclude no other process.
+	//
+	// Each start uses a new directory under os.TempDir and deletes those of stopped processes, so no
+	// key stays locked after a restart. Tokens follow the clock, so guards still accept the writes.
+	// Every lease has a TTL of about 24 hours, and so outlasts a breakpoint. A TTL that production
+	// would reject is still an error.
+	//
+	// Open logs a warning. It fails if Dir, Storage, Seeds, a certificate or a Size above 1 is set.
+	Development bool
+
 	// Dir is the data directory, which should be on a local disk. Open
 	// creates it if necessary and locks it. The application may keep its own files there: Palisade
 	// changes only entries whose names begin with "palisade." or "palisade-". Open resolves a relative path once, so
@@ -64,14 +82,11 @@ type Config struct {
 	// Storage says whether Dir outlives the process, which decides what happens when most members have lost
 	// their data. It is required with Seeds. Without them, the default is Persistent.
 	//
-	// With [Ephemeral], the running processes replace the cluster with an empty one by themselves, once it
-	// has been lost for a minute. That ends all leases, minimum holds and detached locks. Every new cluster,
-	// including the first, grants nothing for 1.05 × MaxTTL, so that earlier leases can end. This is safe
-	// only if Seeds list every running process, at most a minute late. If most members run unlisted, two
-	// clusters can grant locks until one has yielded to the other. Turning off admin.SetAutoRepair chooses an
-	// outage instead of a recovery, but also stops the handovers that a rollout needs.
-	//
 	// With [Persistent], the cluster waits for its data to return, or for `palisadectl recover`.
+	//
+	// With [Ephemeral], the running processes replace the lost cluster with an empty one by
+	// themselves. That ends all leases, minimum holds and detached locks. It is safe only if Seeds
+	// list every running process, at most a minute late. See "Storage" in docs/configuration.md.
 	Storage Storage
 
 	// Cluster is the cluster's name: 1 to 64 ASCII letters, digits, hyphens,
@@ -102,10 +117,6 @@ type Config struct {
 	// Size is the number of members with which a new cluster starts: 1, or 3 to 64. The default is 3.
 	// A size above 1 must be a multiple of Replicas. If Replicas is 0, a size above 7 must be a multiple of 7.
 	// Later, admin.Resize changes it, and only a recovery returns it to 1.
-	//
-	// No spare can replace a sole member, so on ephemeral storage each of its replacements is a recovery.
-	// The default is never 1: a process that runs alone must say so. Otherwise each replica of a service whose
-	// Seeds are missing would start a cluster of its own, and all would grant the same keys.
 	Size int
 
 	// TLS configures mutual authentication with peers and clients. For local
@@ -124,9 +135,7 @@ type Config struct {
 
 	// Groups is the number of Raft groups that keys are sharded over, from 1 to
 	// 32. Groups apply their logs in parallel, and can be stored on different members.
-	// For the most capacity, use the largest number of members that you expect,
-	// divided by Replicas. Further groups put fewer requests in each log entry, which
-	// can lower the throughput of a small machine. The default is 4.
+	// The default is 4.
 	Groups int
 
 	// Replicas is the number of members that store each group: 3, 5 or 7. A group tolerates
@@ -143,29 +152,20 @@ type Config struct {
 
 	// MaxTTL is the longest that the TTL and the lock-delay of a request may be together, up to 24 hours.
 	// Leases are renewed, so it does not limit how long a lock is held. The default is 1 minute.
-	// A recovery, and any new cluster on ephemeral storage, grants no locks for 1.05 × MaxTTL.
 	//
-	// Set it before the first start: raising it later takes `palisadectl recover --replace`, which ends all leases.
-	// A member applies the lower of this value and the cluster's to new requests, both its own and those that it
-	// passes on. Existing leases keep their TTL. End the longer ones before you lower it: after the loss of all
-	// disks, the new cluster waits only for the configured value.
-	// If it is below coordinator.DefaultTTL, also set TTL on all members and clients.
+	// Set it before the first start, because raising it later ends all leases. Before you lower it,
+	// end the leases that have a longer TTL. See "Maximum TTL" in docs/configuration.md.
 	MaxTTL time.Duration
 
 	// TTL is the time to live of leases acquired without WithTTL, from
 	// 4 × ElectionTimeout to MaxTTL. The default is 15 seconds.
 	TTL time.Duration
 
-	// ElectionTimeout controls failover: followers start an election after 0.9 to
-	// 1.9 times this duration without contact with the leader. Shorter values use
-	// more CPU and can cause needless elections on slow disks. If the leader's process
-	// exits and its host refuses connections, the election starts at once. It also starts if
-	// nothing arrives from the leader for 0.18 times this duration, but at least 180 ms, plus two
-	// round trips. Raise it if healthy members pause for more than 0.11 times this duration.
+	// ElectionTimeout sets how soon the members replace a leader that has stopped responding. Shorter
+	// values use more CPU and can cause needless elections on slow disks.
 	//
-	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all
-	// nodes. admin.Describe warns if the members' values differ. The default is 1 second.
-	// A node without a network uses 100 ms instead, so that it starts sooner. Its shortest TTL is still 4 seconds.
+	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all members. The default
+	// is 1 second. See "Election timeout" in docs/configuration.md.
 	ElectionTimeout time.Duration
 
 	// Limits bounds the size and number of requests.
@@ -214,10 +214,8 @@ type Config struct {
 // ClientLimits protects members from their clients. Use the same values on all
 // members. Zero fields select the defaults.
 //
-// At its limits, a member needs about 200 MiB, plus 2.5 times MaxBytes, 56 KiB for each connection and
-// 10 KiB for each watch. That is about 900 MiB with the defaults. Set GOMEMLIMIT to the sum plus what the
-// application needs, or the garbage collector can let the process grow to twice as much. See "Memory"
-// in docs/clients.md.
+// With the defaults, clients can make a member use about 900 MiB. "Memory" in docs/clients.md has
+// the formula, and explains how to set GOMEMLIMIT.
 type ClientLimits struct {
 	// MaxConnections limits the client connections of this member. Each client makes
 	// at most one to each member. Clients of one tenant can together use at most half of the
@@ -244,9 +242,8 @@ type ClientLimits struct {
 	// The minimum holds, lock-delays and detached locks that members leave have a separate limit of the same
 	// size, which members share by the same rule.
 	//
-	// A request counts as 192 bytes, plus 192 per key, plus the length of its keys,
-	// ID and metadata. It counts as 768 bytes more if it has a max hold, minimum hold or lock-delay, or is
-	// detached. The default is 64 MiB, which allows one tenant about 80,000 leases with short keys.
+	// The default is 64 MiB, which allows one tenant about 80,000 leases with short keys. See "Size of
+	// a request" in docs/configuration.md.
 	MaxBytes int
 
 	// MaxWatches limits the watches of clients on this member. Each takes about 10 KiB. Clients
@@ -276,6 +273,9 @@ func (c Config) withDefaults() Config {
 	} else {
 		c.Cluster = cmp.Or(c.Cluster, singleNodeCluster)
 		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultSingleNodeElectionTimeout)
+	}
+	if c.Development {
+		c.Size = cmp.Or(c.Size, 1)
 	}
 	c.Size = cmp.Or(c.Size, DefaultSize)
 	c.Name = cmp.Or(c.Name, defaultName())
@@ -346,8 +346,10 @@ func (c Config) validate() []error {
 
 // check is like validate, but adds the problems to a Checker.
 func (c Config) check(check *setting.Checker) {
-	if c.Dir == "" {
-		check.Addf("%v is missing: set it to a directory on a local disk", setting.Dir)
+	if c.Development {
+		c.checkDevelopment(check)
+	} else if c.Dir == "" {
+		check.Addf("%v is missing: set it to a directory on a local disk, or on your own machine set only %v to true", setting.Dir, setting.Development)
 	}
 	if c.hasSeeds() {
 		c.checkNetwork(check)

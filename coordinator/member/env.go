@@ -16,13 +16,14 @@ import (
 // hostname is replaced by tests.
 var hostname = os.Hostname
 
-// ConfigFromEnv returns the configuration for [Open] that the environment describes. A single node
-// needs PALISADE_DIR and PALISADE_SIZE=1. A member of a cluster needs its kind of storage, its name, its seeds and TLS:
+// ConfigFromEnv returns the configuration for [Open] that the environment describes. For local
+// development, set only PALISADE_DEVELOPMENT=true. A member of a cluster needs a directory, its kind
+// of storage, the cluster's name, seeds and TLS:
 //
 //	PALISADE_DIR=/var/lib/palisade
-//	PALISADE_STORAGE=ephemeral
-//	PALISADE_CLUSTER=billing
-//	PALISADE_SEEDS=billing-peers:7400
+//	PALISADE_STORAGE=persistent
+//	PALISADE_CLUSTER=ledger
+//	PALISADE_SEEDS=ledger:7400
 //	PALISADE_CACERT=certs/ca.pem
 //	PALISADE_CERT=certs/member.pem
 //	PALISADE_KEY=certs/member.key
@@ -39,6 +40,7 @@ func ConfigFromEnv() (Config, error) {
 	env := setting.Environment()
 	common := opener.ReadCommon(env)
 	cfg := Config{
+		Development:     env.Bool(setting.Development),
 		Dir:             readDir(env),
 		Storage:         Storage(env.String(setting.Storage)),
 		Cluster:         common.Cluster,

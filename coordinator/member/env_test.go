@@ -113,7 +113,7 @@ func TestConfigFromEnv_SetsEveryField(t *testing.T) {
 	for _, cfg := range []any{member, client} {
 		for path, value := range fieldsOf(cfg) {
 			require.True(t, slices.ContainsFunc(setting.All, func(s setting.Setting) bool { return s.Field == path }), "%s has no variable", path)
-			if path != "TLS.Mapper" { // see TestConfigFromEnv_NameRules
+			if path != "TLS.Mapper" && path != "Development" { // these have their own tests
 				require.False(t, value.IsZero(), "%T.%s is not set", cfg, path)
 			}
 		}
@@ -200,6 +200,13 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"":         "$SEEDS is missing.* $SIZE to 1",
 			"SEED=a:1": "$SEEDS is missing",
 			"SIZE=3":   "$SEEDS is missing",
+		},
+		"DEVELOPMENT=true": {
+			"DIR=d":             "$DEVELOPMENT and $DIR",
+			"STORAGE=ephemeral": "$DEVELOPMENT and $STORAGE",
+			"SIZE=3":            "$DEVELOPMENT and $SIZE|$SEEDS is missing",
+			"ENDPOINTS=a:1":     "$SEEDS is missing.* $ENDPOINTS",
+			memberEnv:           "$DEVELOPMENT and $DIR|and $STORAGE|and $SEEDS|and $CERT",
 		},
 		"SIZE=1": {
 			"":                    "$DIR is missing",
@@ -399,6 +406,7 @@ func TestOpenOrConnect_Errors(t *testing.T) {
 		"SIZE=3":                       "$DIR is missing.* unset $SIZE to",
 		"SIZE=3|LISTEN=:1":             "$DIR is missing.* unset $SIZE, $LISTEN to",
 		noFiles + "|DIR=data":          "$DIR and $ENDPOINTS are both set",
+		"DEVELOPMENT=true":             "$DEVELOPMENT and $ENDPOINTS are both set",
 		"TTL=1":                        "ClientConfigFromEnv.* $TTL",
 		memberEnv + "|GROUPS=x":        `\bConfigFromEnv.* $GROUPS`,
 		memberEnv + "|DIR=|ENDPOINTS=": `\bConfigFromEnv.* $DIR is missing`,

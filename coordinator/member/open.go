@@ -2,7 +2,8 @@
 // locks on disk and votes in Raft. It takes locks like any client: [Open] returns the same
 // type as [coordinator.Connect]. A service should use [Run], which also stops the member gracefully.
 //
-// A [Config] with Dir and a Size of 1 starts a single member. Set Seeds to form a cluster of 3 to 64.
+// While you develop, set only Config.Development. In production, set Config.Seeds to form a cluster
+// of 3 to 64 members.
 //
 // Import this package only where the member is started, usually in package main. It links
 // Dragonboat and Pebble, which code that imports only package coordinator does not.
@@ -75,6 +76,7 @@ func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 		Name:            cfg.Name,
 		ElectionTimeout: networkedElection,
 		MaxTTL:          cfg.MaxTTL,
+		Development:     cfg.Development,
 		Problems:        problems,
 		OpenHost: func(ctx context.Context, p bridge.Process) (bridge.Host, error) {
 			return cfg.openHost(ctx, node, p)
@@ -94,6 +96,15 @@ var opener = bridge.DefaultOpener.(bridge.Opener[coordinator.ClientConfig, *coor
 
 // openHost implements bridge.Member.OpenHost.
 func (c Config) openHost(ctx context.Context, node statemachine.NodeID, p bridge.Process) (bridge.Host, error) {
+	if c.Development {
+		dir, err := newDevelopmentDir()
+		if err != nil {
+			return nil, err
+		}
+		c.Dir = dir
+		c.MaxTTL = protocol.MaxTTL // the Coordinator applies the configured limit
+		p.Logger.Warn("development mode: locks exclude no other process, and are forgotten at a restart")
+	}
 	dir, err := filepath.Abs(c.Dir) // the program may change its working directory
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", c.Dir, err)

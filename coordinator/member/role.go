@@ -20,6 +20,7 @@ import (
 //   - PALISADE_DIR is not set, but a variable that only a member of a cluster needs is, such as
 //     PALISADE_SEEDS.
 //   - PALISADE_DIR and PALISADE_ENDPOINTS are both set, but PALISADE_SEEDS is not.
+//   - PALISADE_DEVELOPMENT and PALISADE_ENDPOINTS are both set.
 func OpenOrConnect(ctx context.Context, observers ...coordinator.Observer) (*coordinator.Coordinator, error) {
 	env := setting.Environment()
 	checkRole(env)
@@ -51,9 +52,12 @@ func checkRole(env *setting.Env) {
 	hasSeeds := env.IsSet(setting.MemberSeeds)
 	// Other settings of members, such as the zone, may come from a template that both roles share.
 	memberOnly := env.NamesOfSet(setting.MemberSeeds, setting.Size, setting.Listen)
+	development := env.Bool(setting.Development)
 
 	switch {
-	case !hasDir && !hasEndpoints && len(memberOnly) == 0:
+	case development && hasEndpoints:
+		env.Addf("%v and %v are both set: unset the first to run a client, or the second to run alone", setting.Development, setting.Seeds)
+	case !development && !hasDir && !hasEndpoints && len(memberOnly) == 0:
 		env.Addf("neither %v nor %v is set: set the first to a data directory to run a member, or the second to the members' addresses to run a client",
 			setting.Dir, setting.Seeds)
 	case !hasDir && hasEndpoints && len(memberOnly) > 0:

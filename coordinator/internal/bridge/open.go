@@ -46,6 +46,8 @@ type Member struct {
 	// ElectionTimeout sets the shortest TTL. A node without a network may run Raft with a shorter one.
 	ElectionTimeout time.Duration
 	MaxTTL          time.Duration
+	// Development gives every lease the longest possible TTL; see member.Config.Development.
+	Development bool
 	// Problems lists the member's invalid settings. OpenMember reports them together with the
 	// problems of the ClientConfig.
 	Problems []error

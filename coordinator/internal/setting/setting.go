@@ -50,6 +50,7 @@ var (
 
 // Settings of members.
 var (
+	Development          = define("Development", "DEVELOPMENT")
 	Dir                  = define("Dir", "DIR")
 	Storage              = define("Storage", "STORAGE")
 	MemberSeeds          = define("Seeds", "SEEDS")

@@ -1,0 +1,53 @@
+package member
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/setting"
+	"github.com/palisade-go/palisade/transport"
+)
+
+const developmentDirPrefix = "palisade-development-"
+
+// checkDevelopment rejects the settings of a deployment. Suppose that a container image sets
+// PALISADE_DEVELOPMENT, and is deployed three times. If Development overrode the seeds, all three
+// processes would grant the same key.
+func (c Config) checkDevelopment(check *setting.Checker) {
+	rejectIf := func(isSet bool, s setting.Setting) {
+		if isSet {
+			check.Addf("%v and %v are both set: unset the first in production, or the second for development", setting.Development, s)
+		}
+	}
+	rejectIf(c.Dir != "", setting.Dir)
+	rejectIf(c.Storage != "", setting.Storage)
+	rejectIf(c.hasSeeds(), setting.MemberSeeds)
+	rejectIf(c.Size != 1, setting.Size)
+	rejectIf(c.TLS != transport.TLS{} && c.TLS != transport.Insecure, setting.Cert)
+}
+
+// newDevelopmentDir creates a temporary data directory, and deletes those that are no longer in
+// use. Close could not be relied on for that, because tools that reload a program often kill it.
+func newDevelopmentDir() (string, error) {
+	entries, _ := os.ReadDir(os.TempDir()) // MkdirTemp reports an unusable directory
+	for _, entry := range entries {
+		if !entry.IsDir() || !strings.HasPrefix(entry.Name(), developmentDirPrefix) {
+			continue
+		}
+		// A directory without a store may belong to a process that is about to lock it. A store is
+		// created under the lock, so if the lock is free afterwards, the member has stopped.
+		dir := filepath.Join(os.TempDir(), entry.Name())
+		stores, _ := datadir.Stores(dir) // fails for the directory of another user
+		if len(stores) > 0 && datadir.CheckFree(dir) == nil {
+			_ = os.RemoveAll(dir) // a leftover does not affect the new member
+		}
+	}
+	dir, err := os.MkdirTemp("", developmentDirPrefix)
+	if err != nil {
+		return "", fmt.Errorf("data directory for development: %w; set TMPDIR to a directory that this process can write", err)
+	}
+	return dir, nil
+}
