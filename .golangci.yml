@@ -40,7 +40,7 @@ linters:
             - {pkg: github.com/lni, desc: use raftnode (docs/decisions.md)}
             - {pkg: github.com/cockroachdb/pebble$, desc: use pebble/v2 (docs/decisions.md)}
         layers:
-          files: ["**/token/**", "**/statemachine/**", "**/transport/**"]
+          files: ["**/token/**", "**/statemachine/**", "**/transport/**", "**/internal/netstream/**"]
           deny:
             - {pkg: github.com/palisade-go/palisade/coordinator, desc: lower layers must not import coordinator}
         examples:

@@ -11,6 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -133,7 +134,7 @@ func (c ClientConfig) validate(ctx context.Context, check *setting.Checker) stat
 	var certified transport.Identity
 	if check.Known(setting.Cert, setting.Cluster) {
 		var err error
-		certified, err = c.TLS.ClientIdentity(ctx, c.Cluster)
+		certified, err = netstream.ClientIdentity(ctx, c.TLS, c.Cluster)
 		check.AddTLS(err)
 	}
 	name := cmp.Or(c.Name, certified.Client, "anonymous")

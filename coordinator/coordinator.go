@@ -23,6 +23,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -38,7 +39,7 @@ type Coordinator struct {
 	process  statemachine.Process
 	logger   *slog.Logger        // identifies the process; never blocks
 	host     protocol.Host       // nil on a client
-	endpoint *transport.Endpoint // nil on a member without a network
+	endpoint *netstream.Endpoint // nil on a member without a network
 	seeds    []string            // nil on a member
 	current  atomic.Pointer[clusterView]
 	opened   clock.Instant
@@ -105,7 +106,7 @@ func (c *Coordinator) openEndpoint(ctx context.Context, tls transport.TLS, self 
 	if tls == (transport.TLS{}) {
 		return nil
 	}
-	c.endpoint, err = transport.New(ctx, transport.Config{
+	c.endpoint, err = netstream.New(ctx, netstream.Config{
 		Identity: self,
 		TLS:      tls,
 		Version:  c.env.ProtocolVersion,

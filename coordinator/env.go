@@ -3,11 +3,11 @@ package coordinator
 import (
 	"context"
 	"log/slog"
-
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -61,7 +61,7 @@ func certifiedCluster(ctx context.Context, env *setting.Env, tls transport.TLS) 
 	case tls.Mapper != nil:
 		env.Rejectf(setting.Cluster, "name rules require %v: set it to the cluster's name", setting.Cluster)
 	case env.Known(setting.Cert):
-		id, err := tls.ClientIdentity(ctx, "")
+		id, err := netstream.ClientIdentity(ctx, tls, "")
 		if err == nil {
 			return id.Cluster
 		}

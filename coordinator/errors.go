@@ -13,9 +13,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // Causes of failed operations. Test for them with [errors.Is].
@@ -199,7 +199,7 @@ func lockedAtDeadline(ctx context.Context, holders []Holder, err error) error {
 }
 
 // rejections maps handshake rejection codes to the reason and advice in the error message.
-var rejections = map[transport.Code]struct{ reason, advice string }{
+var rejections = map[netstream.Code]struct{ reason, advice string }{
 	protocol.CodeDirectory:     {protocol.ReasonDirectory, "if it was started with the wrong directory, restart it with the original one"},
 	protocol.CodeStaleDataDir:  {protocol.ReasonStaleDataDir, "a backup cannot be used"},
 	protocol.CodeDiverged:      {protocol.ReasonStaleDataDir, "a backup cannot be used"},
@@ -209,14 +209,14 @@ var rejections = map[transport.Code]struct{ reason, advice string }{
 	protocol.CodeFailed:        {protocol.ReasonPeerFailed, "check the peer's log"},
 	protocol.CodeStorageFailed: {protocol.ReasonPeerFailed, "repair the peer's disk and restart its process"},
 	protocol.CodeStorage:       {protocol.ReasonStorage, "check the rejecting node's log; its disk may be full or faulty"},
-	transport.CodeCluster:      {protocol.ReasonCluster, "check Seeds, and use the same Cluster and bootstrap settings on all nodes"},
-	transport.CodeCertificate:  {protocol.ReasonCertificate, "check that both certificates are signed by a trusted CA and have not expired"},
-	transport.CodeIdentity:     {protocol.ReasonIdentity, "use a certificate that names the process's cluster and role, and the same identity mapping on both sides; see transport.TLS"},
-	transport.CodeProtocol:     {protocol.ReasonProtocol, "upgrade the older process"},
-	transport.CodeHandshake:    {protocol.ReasonHandshake, "check the address, and that TLS is enabled on all members and clients or on none"},
+	netstream.CodeCluster:      {protocol.ReasonCluster, "check Seeds, and use the same Cluster and bootstrap settings on all nodes"},
+	netstream.CodeCertificate:  {protocol.ReasonCertificate, "check that both certificates are signed by a trusted CA and have not expired"},
+	netstream.CodeIdentity:     {protocol.ReasonIdentity, "use a certificate that names the process's cluster and role, and the same identity mapping on both sides; see transport.TLS"},
+	netstream.CodeProtocol:     {protocol.ReasonProtocol, "upgrade the older process"},
+	netstream.CodeHandshake:    {protocol.ReasonHandshake, "check the address, and that TLS is enabled on all members and clients or on none"},
 }
 
-func (c *Coordinator) peerRejectedError(r *transport.RejectedError) error {
+func (c *Coordinator) peerRejectedError(r *netstream.RejectedError) error {
 	e := &protocol.PeerRejectedError{
 		Peer: r.Peer.Node, Address: r.Address, ByPeer: r.ByPeer,
 		Reason: protocol.ReasonOther, Detail: r.Reason, Advice: "check the logs of both processes",
@@ -229,7 +229,7 @@ func (c *Coordinator) peerRejectedError(r *transport.RejectedError) error {
 		e.Reason = known.reason
 		e.Advice = known.advice
 	}
-	if c.process.IsClient() && r.Code == transport.CodeCluster {
+	if c.process.IsClient() && r.Code == netstream.CodeCluster {
 		e.Advice = "correct ClientConfig.Cluster or Seeds"
 	}
 	return e

@@ -28,7 +28,7 @@ const (
 // 3 seconds, although the cluster is healthy and the caller may have allowed a minute. So:
 //
 //   - The timer does not run while the process has no member to ask, and its first attempt to reach
-//     one is in progress. Package transport limits that attempt. Later attempts do count, so a call
+//     one is in progress. Package netstream limits that attempt. Later attempts do count, so a call
 //     without a deadline still fails if the cluster is down.
 //   - The timer restarts when the process gains a connection or opens its session in the group, and
 //     when the call moves on to another group.

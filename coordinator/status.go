@@ -10,6 +10,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -250,7 +251,7 @@ func (c *Coordinator) health() protocol.Health {
 		if errors.As(p.Err, &outage) && !connected {
 			health.Outage = string(outage)
 		}
-		var rejected *transport.RejectedError
+		var rejected *netstream.RejectedError
 		if errors.As(p.Err, &rejected) {
 			health.Peers[i].Err = c.peerRejectedError(rejected)
 		}

@@ -231,15 +231,3 @@ func matchRules(rules []nameRule, name string) []Identity {
 	}
 	return ids
 }
-
-// checkMapped checks that got, the result of a Mapper, authenticates want.
-func checkMapped(got, want Identity) error {
-	if got.Cluster != "" && got.Cluster != want.Cluster {
-		return fmt.Errorf("certificate is for cluster %q, want %q: %w", got.Cluster, want.Cluster, ErrWrongCluster)
-	}
-	got.Cluster = want.Cluster
-	if got != want.certified() {
-		return fmt.Errorf("certificate is for %s, want %s", got, want.certified())
-	}
-	return nil
-}

@@ -1,11 +1,8 @@
 package transport
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"strings"
 )
 
@@ -50,16 +47,14 @@ type TLS struct {
 // traffic and impersonate any node.
 var Insecure = TLS{insecure: true}
 
-func (t TLS) isInsecure() bool { return t == TLS{insecure: true} }
-
 // Validate checks that t is [Insecure] or specifies either all three files or Source, and
 // that any [NameRules] are valid. It does not read the files or call Source.
 func (t TLS) Validate() error {
-	if t.isInsecure() {
+	if t == (TLS{insecure: true}) {
 		return nil
 	}
 	var missing []string
-	for i, path := range t.paths() {
+	for i, path := range []string{t.CAFile, t.CertFile, t.KeyFile} {
 		if path == "" {
 			missing = append(missing, []string{"CAFile", "CertFile", "KeyFile"}[i])
 		}
@@ -78,99 +73,4 @@ func (t TLS) Validate() error {
 		return fmt.Errorf("TLS name rules: %w", m.err)
 	}
 	return nil
-}
-
-// hasCustomMapper reports whether t.Mapper is application code. The other mappings depend only on
-// the names in a certificate.
-func (t TLS) hasCustomMapper() bool {
-	_, builtin := t.Mapper.(*nameMapper)
-	return t.Mapper != nil && !builtin
-}
-
-func (t TLS) paths() []string { return []string{t.CAFile, t.CertFile, t.KeyFile} }
-
-// withAbsolutePaths returns a copy of t that names the same files in any working directory.
-func (t TLS) withAbsolutePaths() (TLS, error) {
-	for _, path := range []*string{&t.CAFile, &t.CertFile, &t.KeyFile} {
-		if *path == "" || filepath.IsAbs(*path) {
-			continue
-		}
-		// Symbolic links stay unresolved, because a rotation may replace them.
-		absolute, err := filepath.Abs(*path)
-		if err != nil {
-			return TLS{}, fmt.Errorf("resolve %s: %w", *path, err)
-		}
-		*path = absolute
-	}
-	return t, nil
-}
-
-// certificateError attributes err, which may be nil, to the local certificate.
-func (t TLS) certificateError(err error) error {
-	switch {
-	case err == nil:
-		return nil
-	case t.Source != nil:
-		return fmt.Errorf("cannot use Source: %w", err)
-	}
-	return &FileError{Fields: "CertFile", Err: err}
-}
-
-// Check validates t, reads its files and verifies that the certificate is for a
-// member of the given cluster. It does not call Source. [New] performs the same checks.
-func (t TLS) Check(cluster string) error {
-	if err := t.Validate(); err != nil || t.isInsecure() || t.Source != nil {
-		return err
-	}
-	_, err := loadCredentials(context.Background(), t, Identity{Cluster: cluster, Member: true}, nil)
-	return err
-}
-
-// ClientIdentity loads the credentials and returns the identity in a client or admin
-// certificate, or the zero Identity if t is [Insecure]. An empty cluster matches any
-// cluster name; the result's Cluster is then empty if Mapper does not set it. ctx limits
-// the calls of Source and Mapper. The error wraps [ErrInvalid] if the credentials are
-// unusable or the certificate is for a member or another cluster.
-func (t TLS) ClientIdentity(ctx context.Context, cluster string) (Identity, error) {
-	if t.isInsecure() {
-		return Identity{}, nil
-	}
-	r := newReloader(t, Identity{}, nil)
-	loaded, err := r.read(ctx)
-	if err != nil {
-		return Identity{}, invalid(err)
-	}
-	id, err := r.clientIdentity(ctx, loaded, cluster)
-	if err != nil {
-		return Identity{}, invalid(t.certificateError(err))
-	}
-	return id, nil
-}
-
-func (r *reloader) clientIdentity(ctx context.Context, c *credentials, cluster string) (id Identity, err error) {
-	if r.cfg.Mapper == nil {
-		for _, uri := range identityURIs(c.pair.Leaf) {
-			id = parseURI(uri)
-		}
-		id.Cluster = cmp.Or(cluster, id.Cluster, "<cluster>")
-		id.Client = cmp.Or(id.Client, "<name>")
-		id.Member = false
-		if err = checkURI(c.pair.Leaf, id); err == nil {
-			_, err = id.URI()
-		}
-		return id, err
-	}
-	chains, err := r.localChains(c)
-	if err != nil {
-		return id, err
-	}
-	mapped, err := r.callMapper(ctx, r.mapperCalls, chains)
-	if err != nil {
-		return id, err
-	}
-	if mapped.Member {
-		return id, fmt.Errorf("%w: certificate is for %s, want a client or admin", errRole, mapped)
-	}
-	id = Identity{Cluster: cmp.Or(cluster, mapped.Cluster), Client: mapped.Client, Admin: mapped.Admin}
-	return id, checkMapped(mapped, id)
 }

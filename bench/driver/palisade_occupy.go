@@ -15,6 +15,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -51,14 +52,14 @@ type wireKeyQuery struct {
 
 // A wireConn is a connection, and the owner that its batches must name.
 type wireConn struct {
-	*transport.Stream
+	*netstream.Stream
 	owner statemachine.Owner
 }
 
 var errOverQuota = errors.New("the tenant has no connection left")
 
 // sendRequests sends requests on a new connection, which lasts until the endpoint is closed.
-func sendRequests(ctx context.Context, e *transport.Endpoint, address string, requests []wireRequest) (*wireConn, error) {
+func sendRequests(ctx context.Context, e *netstream.Endpoint, address string, requests []wireRequest) (*wireConn, error) {
 	var hello struct {
 		Secret [32]byte `cbor:"1,keyasint"`
 	}
@@ -85,7 +86,7 @@ func sendRequests(ctx context.Context, e *transport.Endpoint, address string, re
 
 // occupyConnection opens a connection that has sent a large frame, and has a session in every group and more
 // than its part of the watches. It fails if the member has not understood the requests.
-func occupyConnection(ctx context.Context, e *transport.Endpoint, address string) error {
+func occupyConnection(ctx context.Context, e *netstream.Endpoint, address string) error {
 	const watches = 2 * member.DefaultMaxClientWatches / member.DefaultMaxClientConnections
 	const pingID = watches + 1
 	sum := sha256.Sum256([]byte{0})
@@ -103,7 +104,7 @@ func occupyConnection(ctx context.Context, e *transport.Endpoint, address string
 	stream, err := sendRequests(ctx, e, address, append(requests, wireRequest{Op: opPing, Group: 1, ID: pingID}))
 	for err == nil {
 		var frame []byte
-		frame, err = stream.Receive(transport.MaxFrameBytes, nil)
+		frame, err = stream.Receive(netstream.MaxFrameBytes, nil)
 		for len(frame) > 0 && err == nil {
 			var response struct {
 				ID        int  `cbor:"10,keyasint"`
@@ -122,7 +123,7 @@ func occupyConnection(ctx context.Context, e *transport.Endpoint, address string
 }
 
 // leaveUnread requests key on one connection after another until ctx ends, and reads no response.
-func leaveUnread(ctx context.Context, e *transport.Endpoint, address, key string) {
+func leaveUnread(ctx context.Context, e *netstream.Endpoint, address, key string) {
 	const readsPerGroup = 3 // more than the kernel buffers
 	var requests []wireRequest
 	for i := range readsPerGroup * member.DefaultGroups {
@@ -140,7 +141,7 @@ func leaveUnread(ctx context.Context, e *transport.Endpoint, address, key string
 func (s *floodService) startEmptyBatches(ctx context.Context, cfg FloodConfig, connections int) error {
 	const interval = 100 * time.Millisecond // without it, this process would use up the processors
 	id := transport.Identity{Cluster: clusterName, Client: floodName}
-	e, err := transport.New(ctx, transport.Config{Identity: id, TLS: tlsFiles(cfg.Certs, id), Version: protocolVersion})
+	e, err := netstream.New(ctx, netstream.Config{Identity: id, TLS: tlsFiles(cfg.Certs, id), Version: protocolVersion})
 	if err != nil {
 		return err
 	}
@@ -173,7 +174,7 @@ func (c *palisadeClientCluster) Occupy(ctx context.Context, i int, key string, r
 	address := c.members.ports.Address(i)
 	for tenant := 0; ; tenant++ {
 		id := transport.Identity{Cluster: clusterName, Client: tenantName(tenant)}
-		e, err := transport.New(ctx, transport.Config{Identity: id, TLS: tlsFiles(c.members.certs, id), Version: protocolVersion})
+		e, err := netstream.New(ctx, netstream.Config{Identity: id, TLS: tlsFiles(c.members.certs, id), Version: protocolVersion})
 		if err != nil {
 			return 0, err
 		}

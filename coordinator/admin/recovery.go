@@ -14,7 +14,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // pollInterval is the time between the rounds of Execute.
@@ -121,7 +121,7 @@ func ask(ctx context.Context, c *coordinator.Coordinator, order *catalog.Order) 
 	for _, address := range slices.Sorted(maps.Keys(round.Errors)) {
 		err = errors.Join(err, fmt.Errorf("%s: %w", address, round.Errors[address]))
 	}
-	if errors.Is(err, transport.ErrRejected) {
+	if errors.Is(err, netstream.ErrRejected) {
 		return round, fmt.Errorf("%w: %w", coordinator.ErrPermissionDenied, err)
 	}
 	return round, fmt.Errorf("%w: no process answers: %w", coordinator.ErrUnavailable, err)

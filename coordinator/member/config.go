@@ -14,6 +14,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -382,7 +383,7 @@ func (c Config) check(check *setting.Checker) {
 	check.Positive(setting.MaxClientWatches, c.ClientLimits.MaxWatches)
 	needsTLS := c.hasSeeds() || c.TLS != (transport.TLS{})
 	if needsTLS && check.Known(setting.Cert, setting.Cluster) {
-		check.AddTLS(c.TLS.Check(c.Cluster))
+		check.AddTLS(netstream.CheckMemberTLS(c.TLS, c.Cluster))
 	}
 }
 

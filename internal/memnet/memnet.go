@@ -222,7 +222,7 @@ func (n *Network) delayLocked(l link) time.Duration {
 	return f.minDelay + time.Duration(n.random.Int64N(int64(f.maxDelay-f.minDelay)))
 }
 
-// A Host is one process's access to the network. It implements transport.Network.
+// A Host is one process's access to the network. It implements netstream.Network.
 type Host struct {
 	network *Network
 	address string

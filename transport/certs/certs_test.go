@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
@@ -55,7 +56,7 @@ func TestEnsure_ReusesCAAndKeys(t *testing.T) {
 		time.Sleep(certs.DefaultValidity + time.Hour)
 		fails(certs.Request{Member: true}, "expired")
 		ensure(certs.Request{Member: true, Reissue: true}, false, true)
-		require.NoError(t, member.Check("billing"))
+		require.NoError(t, netstream.CheckMemberTLS(member, "billing"))
 		after, err := os.ReadFile(member.KeyFile)
 		require.NoError(t, err)
 		require.Equal(t, key, after)
@@ -75,8 +76,8 @@ func TestEnsure_MemberCertificate(t *testing.T) {
 	member := results[1]
 	require.Equal(t, "palisade://billing/member", member.URI)
 	require.Equal(t, filepath.Join(dir, "member.pem"), member.Files.CertFile)
-	require.NoError(t, member.Files.Check("billing"))
-	require.ErrorContains(t, member.Files.Check("search"), "wrong cluster name")
+	require.NoError(t, netstream.CheckMemberTLS(member.Files, "billing"))
+	require.ErrorContains(t, netstream.CheckMemberTLS(member.Files, "search"), "wrong cluster name")
 }
 
 func TestEnsure_InvalidRequestWritesNothing(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // An Opener reads configurations and starts members, for package member and palisadectl. Config is
@@ -57,11 +57,11 @@ type Member struct {
 
 // Process is what a Host shares with the callers' side of its process.
 type Process struct {
-	Endpoint *transport.Endpoint // nil if the member has no TLS setting, and so no network
+	Endpoint *netstream.Endpoint // nil if the member has no TLS setting, and so no network
 	Logger   *slog.Logger        // never blocks
 	Env      hooks.Env
 	// WrapRejection converts a rejected handshake into a *protocol.PeerRejectedError.
-	WrapRejection func(*transport.RejectedError) error
+	WrapRejection func(*netstream.RejectedError) error
 }
 
 // Host is implemented by package host.

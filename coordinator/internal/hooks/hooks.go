@@ -9,8 +9,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // Env holds a node's replaceable dependencies. Zero fields select the production
@@ -24,7 +24,7 @@ type Env struct {
 	// clock.TokenAt. With a time before 2026, tokens start at 1.
 	TokenClock func() time.Time
 	// Network replaces TCP and DNS.
-	Network transport.Network
+	Network netstream.Network
 	// Node, if not zero, replaces the random ID of a member that has no store yet.
 	Node statemachine.NodeID
 	// NotAdmin makes a client with transport.Insecure an ordinary client instead of an administrator.

@@ -15,8 +15,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // Reader reads the replicas of one member, which may be remote. It is safe for
@@ -180,10 +180,10 @@ var ErrNoMemberReached = errors.New("check that the members are running, and tha
 var ErrOverQuota = errors.New("quota exceeded")
 
 // Version is the version of the protocols of all services. A release that changes one of them
-// increments it, and must still speak the version before; see transport.Config.Version.
+// increments it, and must still speak the version before; see netstream.Config.Version.
 const Version = 1
 
-// The services that a member offers on its transport.Endpoint. Clients may use only the first.
+// The services that a member offers on its netstream.Endpoint. Clients may use only the first.
 const (
 	ServiceRelay    = "relay"    // see package wire
 	ServiceReports  = "reports"  // see package gossip
@@ -192,33 +192,33 @@ const (
 	ServiceSnapshot = "snapshot" // the chunks of one snapshot
 )
 
-// Handshake rejection codes, in addition to those of package transport. They are
+// Handshake rejection codes, in addition to those of package netstream. They are
 // part of the wire format and must not be renumbered.
 const (
 	// CodeDirectory means that the catalog does not admit the node's data directory.
-	CodeDirectory transport.Code = 257
+	CodeDirectory netstream.Code = 257
 	// CodeStaleDataDir means that the node runs from an outdated copy of its data
 	// directory.
-	CodeStaleDataDir transport.Code = 258
+	CodeStaleDataDir netstream.Code = 258
 	// CodeDuplicateNode means that another process runs from a copy of the data
 	// directory.
-	CodeDuplicateNode transport.Code = 259
+	CodeDuplicateNode netstream.Code = 259
 	// CodeAddress means that a member's address leads to a different node.
-	CodeAddress transport.Code = 260
+	CodeAddress netstream.Code = 260
 	// CodeStorage means that the rejecting node could not durably record the start of the peer,
 	// which it must do before it accepts the peer's Raft messages.
-	CodeStorage transport.Code = 262
+	CodeStorage netstream.Code = 262
 	// CodeFailed means that the rejecting node has stopped or is closing.
-	CodeFailed transport.Code = 263
+	CodeFailed netstream.Code = 263
 	// CodeUnconfirmed means that the node may run from a copy of its data directory. The rejecting
 	// node may decide otherwise later.
-	CodeUnconfirmed transport.Code = 267
+	CodeUnconfirmed netstream.Code = 267
 	// CodeDiverged means that the node's data directory has run together with a copy of the rejecting
 	// node's directory.
-	CodeDiverged transport.Code = 268
+	CodeDiverged netstream.Code = 268
 	// CodeStorageFailed is like CodeFailed, for a node whose storage has failed. The reason gives
 	// the cause.
-	CodeStorageFailed transport.Code = 270
+	CodeStorageFailed netstream.Code = 270
 )
 
 // DiskSpaceError reports that a directory has too little free space.

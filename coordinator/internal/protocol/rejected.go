@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // ErrPeerRejected is matched by every [*PeerRejectedError].
@@ -77,18 +77,18 @@ func RejectsWorkingPeer(err error) bool {
 func ShowsUnavailable(err error) bool {
 	var (
 		invalid  x509.CertificateInvalidError
-		rejected *transport.RejectedError
+		rejected *netstream.RejectedError
 	)
 	switch {
 	case errors.As(err, &invalid):
 		return invalid.Reason == x509.Expired // every other process rejects that peer too
 	case errors.As(err, &rejected):
 		return rejected.ByPeer && rejected.Code == CodeFailed
-	case errors.Is(err, transport.ErrHandshake):
+	case errors.Is(err, netstream.ErrHandshake):
 		// A sidecar proxy accepts the connection for a process that is down, and then closes it.
-		return !errors.Is(err, transport.ErrHandshakeTimeout)
+		return !errors.Is(err, netstream.ErrHandshakeTimeout)
 	}
-	return errors.Is(err, transport.ErrRefused) || errors.As(err, new(OutageError))
+	return errors.Is(err, netstream.ErrRefused) || errors.As(err, new(OutageError))
 }
 
 // Is reports whether target is [ErrPeerRejected].

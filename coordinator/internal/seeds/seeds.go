@@ -21,9 +21,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/transport"
 )
 
 const (
@@ -113,7 +113,7 @@ func decodeAnswer(frame []byte) (a catalog.Answer, err error) {
 // A Client asks the processes of a cluster.
 type Client struct {
 	// Endpoint is nil in a member without a network.
-	Endpoint *transport.Endpoint
+	Endpoint *netstream.Endpoint
 	// Seeds are where a round starts. A seed's host may stand for several processes.
 	Seeds []string
 	// Timeout replaces the package's Timeout unless it is zero.
@@ -126,7 +126,7 @@ type Client struct {
 	// OnLookup receives each result of resolving Seeds.
 	OnLookup func(catalog.Lookup)
 	// OnAnswer receives each answer as it arrives. If it returns an error, the address counts as silent.
-	OnAnswer func(*transport.Stream, catalog.Answer) error
+	OnAnswer func(*netstream.Stream, catalog.Answer) error
 }
 
 // Lookup resolves c.Seeds, and returns the errors of those that fail. For such a seed it also lists the
@@ -214,7 +214,7 @@ func (c Client) askAll(ctx context.Context, round catalog.Round, q Question) cat
 		case next.err == nil:
 			round.Answers = append(round.Answers, next.answer)
 			list.addNamed(next.answer)
-		case c.Local != nil && next.address == local.Report.Address && errors.Is(next.err, transport.ErrUnreachable):
+		case c.Local != nil && next.address == local.Report.Address && errors.Is(next.err, netstream.ErrUnreachable):
 			round.Answers[0].At = next.address // behind NAT, a process may be unable to dial its own address
 		default:
 			round.Errors[next.address] = next.err
@@ -230,7 +230,7 @@ func (c Client) Ask(ctx context.Context, address string, q Question) (catalog.An
 	defer cancel()
 	stream, _, err := c.Endpoint.Dial(limited, address, protocol.ServiceSeeds, Encode(q))
 	if err != nil && limited.Err() != nil {
-		err = fmt.Errorf("%w: %s does not answer", transport.ErrUnreachable, address)
+		err = fmt.Errorf("%w: %s does not answer", netstream.ErrUnreachable, address)
 	}
 	if err != nil {
 		return catalog.Answer{}, err

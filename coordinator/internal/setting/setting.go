@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -153,14 +154,14 @@ func (c *Checker) Name(s Setting) string {
 	return c.name(s)
 }
 
-// AddTLS adds an error of package transport about the credentials, unless it is nil. It names the
+// AddTLS adds an error of package netstream about the credentials, unless it is nil. It names the
 // settings that may be at fault.
 func (c *Checker) AddTLS(err error) {
 	add := func(format string, args ...any) { c.add(format, args) }
 	var file *transport.FileError
 	switch {
 	case err == nil:
-	case c.name == nil && errors.Is(err, transport.ErrNoMapping):
+	case c.name == nil && errors.Is(err, netstream.ErrNoMapping):
 		add("%w: set %v", err, MemberNames)
 	case c.name == nil || !errors.As(err, &file): // err names the fields
 		add("%w", err)
@@ -168,11 +169,11 @@ func (c *Checker) AddTLS(err error) {
 		add("%v: %w", CACert, file.Err)
 	case file.Fields == "CertFile and KeyFile":
 		add("%v and %v: %w", Cert, Key, file.Err)
-	case errors.Is(err, transport.ErrMapping):
+	case errors.Is(err, netstream.ErrMapping):
 		add("%v does not fit %v, %v and %v: %w", Cert, MemberNames, ClientNames, AdminNames, file.Err)
-	case errors.Is(err, transport.ErrNoMapping):
+	case errors.Is(err, netstream.ErrNoMapping):
 		add("%v: %w: set %v, and %v or %v", Cert, file.Err, MemberNames, ClientNames, AdminNames)
-	case errors.Is(err, transport.ErrWrongCluster):
+	case errors.Is(err, netstream.ErrWrongCluster):
 		add("%v: %w; check %v", Cert, file.Err, Cluster)
 	default:
 		add("%v: %w", Cert, file.Err)

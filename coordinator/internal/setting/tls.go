@@ -13,7 +13,7 @@ import (
 var Certificates = []Setting{CACert, Cert, Key, MemberNames, ClientNames, AdminNames}
 
 // TLS returns transport.Insecure, or the three files with any name rules. It checks that the files
-// can be opened, and leaves their contents to package transport. After any problem, the value of Cert is unknown.
+// can be opened, and leaves their contents to package netstream. After any problem, the value of Cert is unknown.
 func (e *Env) TLS() transport.TLS {
 	insecure := e.Bool(Insecure)
 	set := e.NamesOfSet(Certificates...)

@@ -8,7 +8,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 var (
@@ -54,7 +54,7 @@ func Encode[M Hello | Welcome](message M) []byte {
 }
 
 // Send writes a frame that holds one message.
-func Send(s *transport.Stream, message any) error {
+func Send(s *netstream.Stream, message any) error {
 	frame, err := cbor.Marshal(message)
 	if err != nil {
 		return err

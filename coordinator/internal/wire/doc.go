@@ -31,7 +31,7 @@
 //
 // A release that changes a message increments protocol.Version. It must still speak the version
 // before, so that processes can be upgraded one at a time and in any order. A stream uses the lower
-// version of its two sides, which transport.Stream.Version returns. The transport rejects peers
+// version of its two sides, which netstream.Stream.Version returns. The transport rejects peers
 // that are further apart. These changes are possible:
 //
 //	Addition                        The newer side          An older side that gets it

@@ -13,9 +13,9 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/testutil"
 	sm "github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 func marshal(t testing.TB, message any) []byte {
@@ -61,7 +61,7 @@ func TestLargestResponseFitsInFrame(t *testing.T) {
 	waiters := sm.MaxListedWaiters + protocol.MaxPageItems
 	// A key without its holders and waiters is smaller than a holder.
 	holders := sm.MaxListedHolders + 3*protocol.MaxPageItems
-	require.LessOrEqual(t, earlierResponses+waiters*waiter+holders*holder, transport.MaxFrameBytes)
+	require.LessOrEqual(t, earlierResponses+waiters*waiter+holders*holder, netstream.MaxFrameBytes)
 	require.LessOrEqual(t, earlierResponses+waiters+holders, maxElements)
 }
 

@@ -16,8 +16,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 const (
@@ -43,7 +43,7 @@ type Conn struct {
 	Cluster protocol.Cluster    // as of the handshake
 	Address string              // as dialed
 
-	stream   *transport.Stream
+	stream   *netstream.Stream
 	ctx      context.Context // canceled by Close
 	cancel   context.CancelCauseFunc
 	lowDisk  atomic.Bool
@@ -73,13 +73,13 @@ type Conn struct {
 
 var (
 	errInvalidCluster = fmt.Errorf("%w: invalid cluster description", wire.ErrProtocol)
-	errNotReading     = fmt.Errorf("%w: member is not reading its requests", transport.ErrUnreachable)
-	errNotAnswering   = fmt.Errorf("%w: member is not answering requests", transport.ErrUnreachable)
+	errNotReading     = fmt.Errorf("%w: member is not reading its requests", netstream.ErrUnreachable)
+	errNotAnswering   = fmt.Errorf("%w: member is not answering requests", netstream.ErrUnreachable)
 )
 
 // Dial connects to the member at address. ctx applies only to the handshake. The
 // caller must call Run or Close.
-func Dial(ctx context.Context, endpoint *transport.Endpoint, address string, secret wire.Secret, instance string) (*Conn, error) {
+func Dial(ctx context.Context, endpoint *netstream.Endpoint, address string, secret wire.Secret, instance string) (*Conn, error) {
 	hello := wire.Encode(wire.Hello{Secret: secret, Instance: instance})
 	stream, reply, err := endpoint.Dial(ctx, address, protocol.ServiceRelay, hello)
 	if err != nil {
@@ -131,7 +131,7 @@ func (c *Conn) Run(sink func(statemachine.GroupID) protocol.Sink, onCluster func
 }
 
 // Close closes the connection.
-func (c *Conn) Close() { c.fail(transport.ErrClosed) }
+func (c *Conn) Close() { c.fail(netstream.ErrClosed) }
 
 func (c *Conn) fail(cause error) {
 	c.cancel(cause)
@@ -141,7 +141,7 @@ func (c *Conn) fail(cause error) {
 	c.stopUnansweredLocked()
 }
 
-// WaitExpiring is like transport.Stream.WaitExpiring.
+// WaitExpiring is like netstream.Stream.WaitExpiring.
 func (c *Conn) WaitExpiring() bool {
 	if !c.stream.WaitExpiring() {
 		return false
@@ -361,7 +361,7 @@ func (c *Conn) writeLoop() error {
 func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster func(protocol.Cluster)) error {
 	reader := &responseReader{conn: c, sink: sink, onCluster: onCluster, pages: map[statemachine.GroupID][]page{}}
 	for {
-		frame, err := c.stream.Receive(transport.MaxFrameBytes, nil)
+		frame, err := c.stream.Receive(netstream.MaxFrameBytes, nil)
 		if err != nil {
 			return err
 		}

@@ -18,7 +18,7 @@ type monitor struct {
 
 	mu       sync.Mutex
 	detector *protocol.SilenceDetector
-	received uint64 // transport.Stream.Reads at the last step
+	received uint64 // netstream.Stream.Reads at the last step
 	timer    *time.Timer
 }
 

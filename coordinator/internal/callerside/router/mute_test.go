@@ -8,14 +8,14 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // muteFirstStream makes node 1 accept its first stream and send empty frames on it, but never answer.
 func (f *fixture) muteFirstStream() {
 	f.kill(1)
 	var muted atomic.Bool
-	f.listeners[1] = f.Hosts[1].Listen(f, f.network, func(request *transport.Request) {
+	f.listeners[1] = f.Hosts[1].Listen(f, f.network, func(request *netstream.Request) {
 		if muted.Swap(true) {
 			f.servers[1].Serve(request)
 			return

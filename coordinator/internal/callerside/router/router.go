@@ -54,15 +54,15 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // Config configures a Router. Its functions must not block.
 type Config struct {
 	Process  statemachine.Process
 	Secret   wire.Secret
-	Endpoint *transport.Endpoint // nil on a member without a network, which has nobody to dial
+	Endpoint *netstream.Endpoint // nil on a member without a network, which has nobody to dial
 	Logger   *slog.Logger
 
 	// Local is the member's own host. It is nil on a client. The caller starts and closes it.
@@ -617,7 +617,7 @@ func (r *Router) logFailure(address string, previous, err error, lasting bool) {
 	}
 	became := func(target error) bool { return errors.Is(err, target) && !errors.Is(previous, target) }
 	switch {
-	case lasting || became(transport.ErrRejected) || became(catalog.ErrPermissionDenied) || became(protocol.ErrClusterChanged):
+	case lasting || became(netstream.ErrRejected) || became(catalog.ErrPermissionDenied) || became(protocol.ErrClusterChanged):
 		log.Warn("cannot reach member", "address", address, "cause", err)
 	case previous == nil:
 		log.Info("no connection to member", "address", address, "cause", err)
@@ -750,7 +750,7 @@ func (r *Router) seedDelay(usual time.Duration, overloaded *wait.Backoff) time.D
 
 // isOverload reports whether a dial has failed in a way that more dials would make worse.
 func isOverload(err error) bool {
-	return errors.Is(err, protocol.ErrOverQuota) || errors.Is(err, transport.ErrHandshakeTimeout)
+	return errors.Is(err, protocol.ErrOverQuota) || errors.Is(err, netstream.ErrHandshakeTimeout)
 }
 
 // hasEnough reports whether enough members are connected, so that the seeds need not be dialed.
@@ -823,12 +823,12 @@ func (r *Router) dialSeeds(done func() bool) {
 	unavailable := 0
 	mayBeAtFault := false
 	for _, err := range failed {
-		if errors.Is(err, transport.ErrRejected) {
+		if errors.Is(err, netstream.ErrRejected) {
 			rejections++
 		}
 		if protocol.ShowsUnavailable(err) {
 			unavailable++
-		} else if errors.Is(err, transport.ErrRejected) {
+		} else if errors.Is(err, netstream.ErrRejected) {
 			mayBeAtFault = true
 		}
 	}
@@ -853,7 +853,7 @@ func (r *Router) needsNoDial(address string) bool {
 // staggered calls fn for each item in random order, until ctx is done. A call starts
 // when the previous one returns or has run for seedStagger. It waits for all calls.
 //
-// transport.Endpoint.Dial staggers the addresses of one host in the same way, but ends with the
+// netstream.Endpoint.Dial staggers the addresses of one host in the same way, but ends with the
 // first handshake. dialSeeds may need several members, and the outcome for each address.
 func staggered[T any](ctx context.Context, items []T, fn func(T)) {
 	var wg sync.WaitGroup

@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/testutil"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -36,7 +37,7 @@ type fixture struct {
 	*testing.T
 	*protocoltest.Cluster
 	network   *memnet.Network
-	listeners map[sm.NodeID]*transport.Endpoint
+	listeners map[sm.NodeID]*netstream.Endpoint
 	servers   map[sm.NodeID]*relay.Server
 	self      transport.Identity
 	router    *Router
@@ -64,7 +65,7 @@ func (s *sink) Leader(protocol.LeaderInfo)   {}
 func run(t *testing.T, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{
-			T: t, Cluster: protocoltest.NewCluster(1), network: memnet.New(1), listeners: map[sm.NodeID]*transport.Endpoint{},
+			T: t, Cluster: protocoltest.NewCluster(1), network: memnet.New(1), listeners: map[sm.NodeID]*netstream.Endpoint{},
 			servers: map[sm.NodeID]*relay.Server{}, self: transport.Identity{Cluster: protocoltest.ClusterName, Client: "app"},
 		}
 		f.maxConnections = 100
@@ -136,7 +137,7 @@ func (f *fixture) restart(ids ...sm.NodeID) {
 		server := relay.NewServer(f.Hosts[id], f.Config, relay.Limits{MaxConnections: f.maxConnections, MaxSessions: 1, MaxBytes: 1 << 30, MaxWatches: 100}, slog.New(slog.DiscardHandler))
 		f.servers[id] = server
 		f.Cleanup(server.Stop)
-		f.listeners[id] = f.Hosts[id].Listen(f, f.network, func(r *transport.Request) {
+		f.listeners[id] = f.Hosts[id].Listen(f, f.network, func(r *netstream.Request) {
 			f.streams.Add(1)
 			defer f.streams.Add(-1)
 			server.Serve(r)
@@ -171,7 +172,7 @@ func lookupHost(ctx context.Context, _, host string) ([]string, error) {
 func (f *fixture) newSink(_ protocol.Cluster, rt *Route) Sink { return &f.sinks[rt.Group-1] }
 
 func (f *fixture) start(seeds ...string) {
-	endpoint, err := transport.New(f.Context(), transport.Config{
+	endpoint, err := netstream.New(f.Context(), netstream.Config{
 		Identity: f.self, TLS: transport.Insecure, Network: countingHost{f.network.Host("self"), &f.dials},
 	})
 	f.is(err, nil)
@@ -265,7 +266,7 @@ func TestRouter_RetriesSeedsWithBackoff(t *testing.T) {
 		f.kill(1)
 		f.start("n1:1")
 		f.is(f.router.WaitConnected(f.within(time.Minute)), context.DeadlineExceeded)
-		f.is(f.router.Peers()[0].Err, transport.ErrUnreachable)
+		f.is(f.router.Peers()[0].Err, netstream.ErrUnreachable)
 		equal(f, "at most 70 dials", f.dials.Load() <= 70, true)
 		f.restart(1)
 		f.is(f.router.WaitConnected(f.within(2*time.Second)), nil)

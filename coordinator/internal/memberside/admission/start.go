@@ -11,7 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // This file decides whether a start that is not on record is a restart or a copy.
@@ -93,7 +93,7 @@ type Peer struct {
 // A Decision is the result of [View.CheckStart].
 type Decision struct {
 	// Rejected is nil if the start is to be recorded.
-	Rejected *transport.RejectedError
+	Rejected *netstream.RejectedError
 	// Probe asks for an exchange with the recorded process. If that responds, the start becomes its Peer.Duplicate.
 	Probe bool
 }
@@ -131,7 +131,7 @@ func (v View) CheckStart(c Candidate) Decision {
 }
 
 // checkHistory rejects c unless it descends from the recorded start, and has not run together with copies.
-func (v View) checkHistory(c Candidate, recorded datadir.Start) *transport.RejectedError {
+func (v View) checkHistory(c Candidate, recorded datadir.Start) *netstream.RejectedError {
 	if !c.follows(recorded) {
 		return Reject(protocol.CodeStaleDataDir, "%s runs from an old copy of its data directory: it has incarnation %d, and another process has run as incarnation %d",
 			v.label(c.Node), c.Incarnation, recorded.Incarnation)
@@ -168,7 +168,7 @@ func (v View) checkHistory(c Candidate, recorded datadir.Start) *transport.Rejec
 // its original restarts. Only its records tell it from that restart: they have a start that a running
 // member has never made. A member that has really moved can have such a record too, of a restart that
 // this node has yet to see, so the rejection is not permanent.
-func (v View) checkRecords(c Candidate) *transport.RejectedError {
+func (v View) checkRecords(c Candidate) *netstream.RejectedError {
 	running := map[catalog.NodeID]Introduction{v.State.Node: v.Self}
 	for node, p := range v.Peers {
 		if report, responds := v.Reports[node]; responds && report.Store == p.Admitted.Store {
@@ -195,12 +195,12 @@ func (v View) prevailsOver(node catalog.NodeID) bool {
 }
 
 // Reject returns a rejection whose reason is formatted as by fmt.Errorf, which also makes its Err.
-func Reject(code transport.Code, format string, args ...any) *transport.RejectedError {
+func Reject(code netstream.Code, format string, args ...any) *netstream.RejectedError {
 	err := fmt.Errorf(format, args...)
-	return &transport.RejectedError{Code: code, Reason: err.Error(), Err: err}
+	return &netstream.RejectedError{Code: code, Reason: err.Error(), Err: err}
 }
 
 // RejectDuplicate returns the rejection of a second process of the named member. The first runs at address.
-func RejectDuplicate(name, address string) *transport.RejectedError {
+func RejectDuplicate(name, address string) *netstream.RejectedError {
 	return Reject(protocol.CodeDuplicateNode, "%s is already running at %s, with a copy of the same data directory", name, address)
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // Node 1 decides about the start that follows the recorded one of node 2. The tests of package gossip
@@ -24,7 +24,7 @@ func TestView_CheckStart(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
 		change func(*View, *Candidate)
-		code   transport.Code
+		code   netstream.Code
 		probe  bool
 	}{
 		{name: "restart", change: func(*View, *Candidate) {}},

@@ -6,7 +6,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // This file decides what a node believes of a process whose start it has checked.
@@ -35,7 +35,7 @@ func TrustsCatalog(s datadir.State, sender Candidate, offered *catalog.Catalog, 
 // Suppose that p could not reach this node for a while, and admitted a copy in its place. If this
 // node still has a quorum, those members refuse the copy, which then stops. This node must not stop
 // too. Once the copy is gone, p answers with CodeStaleDataDir, because the copy may have voted.
-func (v View) MustStop(p catalog.NodeID, code transport.Code) bool {
+func (v View) MustStop(p catalog.NodeID, code netstream.Code) bool {
 	if code != protocol.CodeDuplicateNode {
 		return code == protocol.CodeStaleDataDir
 	}
@@ -43,17 +43,17 @@ func (v View) MustStop(p catalog.NodeID, code transport.Code) bool {
 }
 
 // CheckCluster rejects a peer that cannot be in the same cluster as this node.
-func (v View) CheckCluster(theirs catalog.Report) *transport.RejectedError {
+func (v View) CheckCluster(theirs catalog.Report) *netstream.RejectedError {
 	ours := v.Reports[v.State.Node]
 	if ours.Cluster != 0 && theirs.Cluster != 0 && ours.Cluster != theirs.Cluster {
-		return Reject(transport.CodeCluster, "cluster ID is %v (generation %d) here and %v (generation %d) there", ours.Cluster, ours.Generation, theirs.Cluster, theirs.Generation)
+		return Reject(netstream.CodeCluster, "cluster ID is %v (generation %d) here and %v (generation %d) there", ours.Cluster, ours.Generation, theirs.Cluster, theirs.Generation)
 	}
 	return nil
 }
 
 // CheckStore rejects a member that reports a store that the catalog does not admit. It accepts one
 // whose catalog is newer than this node's, because that catalog may admit the store.
-func (v View) CheckStore(node catalog.NodeID, theirs catalog.Report) *transport.RejectedError {
+func (v View) CheckStore(node catalog.NodeID, theirs catalog.Report) *netstream.RejectedError {
 	c := v.State.Catalog
 	if _, listed := c.Member(node); !listed || theirs.Version > c.Version || c.Admits(node, theirs.Store) {
 		return nil

@@ -4,7 +4,7 @@ import (
 	"net"
 	"sync"
 
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // addressSource says how a node has learned its own address. A higher value is more likely to work for others.
@@ -61,7 +61,7 @@ func (a *Address) offer(address string, source addressSource) bool {
 
 // observeStream learns this node's address from a stream. It must precede the first message, which has that
 // address.
-func (g *Gate) observeStream(stream *transport.Stream) {
+func (g *Gate) observeStream(stream *netstream.Stream) {
 	host, _, err := net.SplitHostPort(stream.LocalAddr().String())
 	if err == nil && g.cfg.Address.offer(net.JoinHostPort(host, g.cfg.Address.port), localAddress) {
 		g.cfg.OnChange()

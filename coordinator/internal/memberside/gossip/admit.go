@@ -9,6 +9,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -26,7 +27,7 @@ const quorumLossRetries = 20
 // of a peer, counts its acknowledgments, and crashes without the record. The peer is then
 // restored from a copy that was made before start 8. This node would accept it, although it has
 // forgotten those acknowledgments.
-func (g *Gate) checkStart(c admission.Candidate) *transport.RejectedError {
+func (g *Gate) checkStart(c admission.Candidate) *netstream.RejectedError {
 	for g.ctx.Err() == nil {
 		s := g.cfg.Identity.State()
 		recorded := s.Peers[c.Store]
@@ -61,7 +62,7 @@ func (g *Gate) checkStart(c admission.Candidate) *transport.RejectedError {
 }
 
 // checkNewStart returns the rejection of admission.View.CheckStart, and starts the exchange that it asks for.
-func (g *Gate) checkNewStart(s datadir.State, c admission.Candidate) *transport.RejectedError {
+func (g *Gate) checkNewStart(s datadir.State, c admission.Candidate) *netstream.RejectedError {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	d := g.viewLocked(s).CheckStart(c)

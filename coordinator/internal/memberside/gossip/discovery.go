@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -130,10 +131,10 @@ func (g *Gate) SeedsClient() seeds.Client {
 }
 
 // ServeSeeds answers a question of a node or an admin. It does so even after the Gate has stopped.
-func (g *Gate) ServeSeeds(request *transport.Request) {
+func (g *Gate) ServeSeeds(request *netstream.Request) {
 	q, err := seeds.DecodeQuestion(request.Data)
 	if err != nil {
-		request.Reject(transport.CodeHandshake, "malformed question")
+		request.Reject(netstream.CodeHandshake, "malformed question")
 		return
 	}
 	stream, err := request.Accept(nil)
@@ -300,7 +301,7 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 	}
 	outage := s.decider.Outage(round)
 	// A member that restarts with the wrong CA finds no other store. It must not advise a recovery.
-	isRejection := func(address string) bool { return errors.Is(round.Errors[address], transport.ErrRejected) }
+	isRejection := func(address string) bool { return errors.Is(round.Errors[address], netstream.ErrRejected) }
 	if check.DownAfter == 0 && slices.ContainsFunc(round.Silent(), isRejection) {
 		outage = ""
 	}
@@ -379,7 +380,7 @@ func (g *Gate) setFindings(round catalog.Round, outage string, problem error) {
 	var unanswered []protocol.Peer
 	for _, address := range slices.Sorted(maps.Keys(round.Errors)) {
 		err := round.Errors[address]
-		var rejected *transport.RejectedError
+		var rejected *netstream.RejectedError
 		if errors.As(err, &rejected) {
 			err = g.cfg.Explain(rejected)
 		}
@@ -485,7 +486,7 @@ func (g *Gate) isUnknown(address string) bool {
 }
 
 // observeAnswer checks an answer, and acts on it without waiting for the round, which can take seconds longer.
-func (g *Gate) observeAnswer(stream *transport.Stream, a catalog.Answer) error {
+func (g *Gate) observeAnswer(stream *netstream.Stream, a catalog.Answer) error {
 	g.observeStream(stream)
 	m := message{Start: datadir.Start{Incarnation: a.Incarnation, BootID: a.BootID}, Report: a.Report, Catalog: a.Catalog}
 	if err := m.check(); err != nil {

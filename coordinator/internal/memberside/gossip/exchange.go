@@ -10,6 +10,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -68,9 +69,9 @@ func (g *Gate) run(ctx context.Context, p *peer) {
 
 // failedState returns the state of a peer after a dial or stream has failed with err.
 func failedState(err error) peerState {
-	var r *transport.RejectedError
+	var r *netstream.RejectedError
 	stopped := errors.As(err, &r) && r.ByPeer && (r.Code == protocol.CodeFailed || r.Code == protocol.CodeStorageFailed)
-	if stopped || errors.Is(err, transport.ErrRefused) {
+	if stopped || errors.Is(err, netstream.ErrRefused) {
 		return peerDown
 	}
 	return peerUnreachable
@@ -80,7 +81,7 @@ func failedState(err error) peerState {
 // the error from the address at which p last responded. Any other address that leads to another
 // node is just outdated, and does not count as a rejection. If p.moveTo interrupts dial, it returns
 // neither a stream nor an error.
-func (g *Gate) dial(ctx context.Context, p *peer) (_ *transport.Stream, address string, failure error) {
+func (g *Gate) dial(ctx context.Context, p *peer) (_ *netstream.Stream, address string, failure error) {
 	member, _ := g.cfg.Identity.State().Catalog.Member(p.node)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -106,7 +107,7 @@ func (g *Gate) dial(ctx context.Context, p *peer) (_ *transport.Stream, address 
 			}
 			err = about(reached, address, admission.Reject(protocol.CodeAddress, "address %s of %s leads to another process", address, g.Label(p.node)))
 		}
-		if !errors.Is(failure, transport.ErrRejected) && (address == p.address || errors.Is(err, transport.ErrRejected)) {
+		if !errors.Is(failure, netstream.ErrRejected) && (address == p.address || errors.Is(err, netstream.ErrRejected)) {
 			failure = err
 		}
 	}
@@ -117,7 +118,7 @@ func (g *Gate) dial(ctx context.Context, p *peer) (_ *transport.Stream, address 
 }
 
 // about sets the peer of a rejection, and returns the rejection.
-func about(node uint64, address string, r *transport.RejectedError) error {
+func about(node uint64, address string, r *netstream.RejectedError) error {
 	r.Peer = transport.Identity{Node: node}
 	r.Address = address
 	return r
@@ -128,14 +129,14 @@ func about(node uint64, address string, r *transport.RejectedError) error {
 //
 // An exchange has no time limit, because a large catalog on a slow link can take any time. The
 // transport ends the stream if the peer becomes silent.
-func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stream, address string) (*transport.Stream, error) {
+func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *netstream.Stream, address string) (*netstream.Stream, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	stream.CloseOnDone(ctx)
 	g.observeStream(stream)
 	responses := make(chan message)
 	g.wg.Go(func() { fail(g.receiveLoop(ctx, stream, responses)) })
-	replacement := make(chan *transport.Stream)
+	replacement := make(chan *netstream.Stream)
 	g.wg.Go(func() { g.dialReplacement(ctx, stream, address, replacement) })
 
 	request := message{Peers: g.recordedStarts()}
@@ -185,7 +186,7 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 
 // dialReplacement sends a new stream to the same node before the certificates of old expire. The peer
 // would otherwise count as unreachable from the expiry until the next exchange.
-func (g *Gate) dialReplacement(ctx context.Context, old *transport.Stream, address string, replacement chan<- *transport.Stream) {
+func (g *Gate) dialReplacement(ctx context.Context, old *netstream.Stream, address string, replacement chan<- *netstream.Stream) {
 	for old.WaitExpiring() {
 		next, _, err := g.cfg.Endpoint.Dial(ctx, address, protocol.ServiceReports, nil)
 		if err != nil {
@@ -204,7 +205,7 @@ func (g *Gate) dialReplacement(ctx context.Context, old *transport.Stream, addre
 
 // receiveLoop passes on responses. It reads even between exchanges, to notice at
 // once when the peer exits.
-func (g *Gate) receiveLoop(ctx context.Context, stream *transport.Stream, responses chan<- message) error {
+func (g *Gate) receiveLoop(ctx context.Context, stream *netstream.Stream, responses chan<- message) error {
 	for {
 		m, err := g.receive(stream)
 		if err != nil {
@@ -245,7 +246,7 @@ func (g *Gate) interval(p *peer) time.Duration {
 // cluster or has the wrong store, it records that but keeps the stream.
 func (g *Gate) handleResponse(p *peer, address string, m message) error {
 	node := uint64(p.node)
-	rejection := &transport.RejectedError{ByPeer: true, Code: m.Code, Reason: m.Reason}
+	rejection := &netstream.RejectedError{ByPeer: true, Code: m.Code, Reason: m.Reason}
 	if m.Code == protocol.CodeFailed || m.Code == protocol.CodeStorageFailed {
 		return about(node, address, rejection) // it may be a refused copy, so record nothing
 	}

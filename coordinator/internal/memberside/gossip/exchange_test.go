@@ -13,8 +13,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // Node 1 was down while node 3 was replaced. Either direction must be enough to pass on
@@ -49,11 +49,11 @@ func TestExchange_OutdatedCatalogNeverStopsPeer(t *testing.T) {
 func TestExchange_Idle(t *testing.T) {
 	for name, tc := range map[string]struct {
 		prepare func(*cluster)
-		want    transport.Code
+		want    netstream.Code
 	}{
 		"healthy":            {func(*cluster) {}, 0},
 		"wiped":              {func(cl *cluster) { cl.dirs[2] = cl.t.TempDir() }, protocol.CodeDirectory},
-		"other cluster":      {func(cl *cluster) { cl.changeCatalog(func(c *catalog.Catalog) { c.ID++ }) }, transport.CodeCluster},
+		"other cluster":      {func(cl *cluster) { cl.changeCatalog(func(c *catalog.Catalog) { c.ID++ }) }, netstream.CodeCluster},
 		"catalog not stored": {func(cl *cluster) { cl.changeCatalog(func(c *catalog.Catalog) { c.Version++ }) }, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -66,7 +66,7 @@ func TestExchange_Idle(t *testing.T) {
 				require.EqualValues(t, 3, one.exchanges(2)-before)
 				require.Equal(t, tc.want, codeOf(one.Peers()[0].Err))
 				require.Equal(t, tc.want != 0, one.Unreachable(2))
-				require.Equal(t, tc.want == transport.CodeCluster, len(one.Reports()) == 1)
+				require.Equal(t, tc.want == netstream.CodeCluster, len(one.Reports()) == 1)
 				require.EqualValues(t, min(tc.want, 1), strings.Count(one.log.String(), "peer handshake rejected"))
 				require.Nil(t, two.rejected.Load())
 			})
@@ -84,7 +84,7 @@ func TestExchange_TracksPeers(t *testing.T) {
 		require.Equal(t, report, one.Reports()[2])
 
 		three.stop()
-		require.ErrorIs(t, one.Peers()[1].Err, transport.ErrUnreachable)
+		require.ErrorIs(t, one.Peers()[1].Err, netstream.ErrUnreachable)
 		cl.start(3)
 		require.True(t, one.Peers()[1].Reachable)
 		require.Empty(t, one.log.String(), "a restart is routine")
@@ -123,7 +123,7 @@ func TestExchange_LogsStoppedPeerLikeUnreachableOne(t *testing.T) {
 func TestExchange_FindsMovedPeer(t *testing.T) {
 	for name, tc := range map[string]struct {
 		occupy func(*cluster)
-		want   transport.Code
+		want   netstream.Code
 	}{
 		"nothing":      {func(*cluster) {}, 0},
 		"other node":   {func(cl *cluster) { cl.startAt(3, cl.dirs[3], address(2)) }, protocol.CodeAddress},
@@ -134,7 +134,7 @@ func TestExchange_FindsMovedPeer(t *testing.T) {
 			other := *cl
 			other.changeCatalog(func(c *catalog.Catalog) { c.ID++ })
 			other.startAt(2, cl.t.TempDir(), address(2))
-		}, transport.CodeCluster},
+		}, netstream.CodeCluster},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, func(t *testing.T, cl *cluster) {

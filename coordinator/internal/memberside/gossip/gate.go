@@ -15,7 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // Config configures a Gate. All fields are required. Its functions must not block for long.
@@ -28,7 +28,7 @@ type Config struct {
 	// Address is this node's own address.
 	Address *Address
 	// Endpoint dials the peers. It may be nil if the node never has any.
-	Endpoint *transport.Endpoint
+	Endpoint *netstream.Endpoint
 	// Clocks provides this node's wall clock, and receives those of its peers.
 	Clocks *clock.PeerClocks
 	// RetryInterval is the delay after a failed exchange, and ExchangeInterval the delay
@@ -50,9 +50,9 @@ type Config struct {
 	// OnRejected is called, once the Gate has stopped, if this node's store is a copy. The code is
 	// protocol.CodeDuplicateNode if another process runs it, and otherwise protocol.CodeStaleDataDir
 	// or protocol.CodeDiverged.
-	OnRejected func(*transport.RejectedError)
+	OnRejected func(*netstream.RejectedError)
 	// Explain converts a rejection into the error that the Gate logs and reports.
-	Explain func(*transport.RejectedError) error
+	Explain func(*netstream.RejectedError) error
 	Logger  *slog.Logger
 }
 
@@ -67,7 +67,7 @@ type Gate struct {
 
 	logLimit *rate.Limiter // of the warnings that a peer can cause
 
-	failure atomic.Pointer[transport.RejectedError] // set by Fail
+	failure atomic.Pointer[netstream.RejectedError] // set by Fail
 
 	previousAddress string      // this node's in the catalog with which the Gate began, or ""
 	foundDown       atomic.Bool // see FoundDown
@@ -82,13 +82,13 @@ type Gate struct {
 	found      findings
 
 	receiving sync.RWMutex                                                       // held while raft handles a frame
-	raft      func(stream *transport.Stream, service string, frame []byte) error // nil while Raft is not running
+	raft      func(stream *netstream.Stream, service string, frame []byte) error // nil while Raft is not running
 }
 
 // applicant is the report in a request, and the stream that has carried it.
 type applicant struct {
 	report catalog.Report
-	stream *transport.Stream
+	stream *netstream.Stream
 }
 
 // New returns a Gate for a node with the given report. It contacts no peer until
@@ -114,7 +114,7 @@ func (g *Gate) Stop() { g.cancel() }
 func (g *Gate) Fail(cause error) {
 	// The transport limits the size of a reason in a handshake, and a report must be valid UTF-8.
 	reason := strings.ToValidUTF8(fmt.Sprintf("%.400s", cause), "?")
-	g.failure.Store(&transport.RejectedError{Code: protocol.CodeStorageFailed, Reason: reason, Err: cause})
+	g.failure.Store(&netstream.RejectedError{Code: protocol.CodeStorageFailed, Reason: reason, Err: cause})
 	g.Stop()
 }
 

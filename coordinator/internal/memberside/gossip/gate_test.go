@@ -24,6 +24,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -77,7 +78,7 @@ type node struct {
 	id       *datadir.Identity
 	frames   chan string // received by Raft
 	offered  atomic.Pointer[catalog.Catalog]
-	rejected atomic.Pointer[transport.RejectedError]
+	rejected atomic.Pointer[netstream.RejectedError]
 	log      testutil.Buffer
 	stop     func()
 	down     sync.Map // arguments of OnDown
@@ -89,8 +90,8 @@ func (n *node) closedAt(peer catalog.NodeID) time.Time {
 }
 
 // endpoint returns the endpoint of a process that claims to be node id.
-func (cl *cluster) endpoint(id catalog.NodeID, at string) *transport.Endpoint {
-	endpoint, err := transport.New(cl.t.Context(), transport.Config{
+func (cl *cluster) endpoint(id catalog.NodeID, at string) *netstream.Endpoint {
+	endpoint, err := netstream.New(cl.t.Context(), netstream.Config{
 		Identity: transport.Identity{Cluster: "test", Node: uint64(id)},
 		TLS:      transport.Insecure,
 		Network:  cl.network.Host(at),
@@ -132,16 +133,16 @@ func (cl *cluster) startAdvertising(id catalog.NodeID, dir, at, advertised strin
 		OnCatalog: n.offered.Store, OnRetire: func(d catalog.Decision) { n.offered.Store(d.Join) }, Offered: n.offered.Load,
 		OnChange: func() {}, OnRejected: n.rejected.Store,
 		OnDown:  func(peer catalog.NodeID, closed time.Time) { n.down.Store(peer, closed) },
-		Explain: func(r *transport.RejectedError) error { return r },
+		Explain: func(r *netstream.RejectedError) error { return r },
 		Logger:  slog.New(slog.NewTextHandler(&n.log, nil)),
 	}, report)
-	n.HandleRaft(func(_ *transport.Stream, _ string, frame []byte) error {
+	n.HandleRaft(func(_ *netstream.Stream, _ string, frame []byte) error {
 		n.frames <- string(frame)
 		return nil
 	})
 	_, err = endpoint.Listen(t.Context(), at)
 	require.NoError(t, err)
-	endpoint.Serve(func(request *transport.Request) {
+	endpoint.Serve(func(request *netstream.Request) {
 		switch request.Service {
 		case protocol.ServiceSeeds:
 			n.ServeSeeds(request)
@@ -190,7 +191,7 @@ func (n *node) update(change func(*datadir.State)) {
 	}))
 }
 
-func (n *node) dialRaft(to catalog.NodeID) (*transport.Stream, error) {
+func (n *node) dialRaft(to catalog.NodeID) (*netstream.Stream, error) {
 	return n.DialRaft(n.t.Context(), address(to), protocol.ServiceRaft)
 }
 
@@ -202,15 +203,15 @@ func (n *node) exchanges(peer catalog.NodeID) uint64 {
 }
 
 // receives reports whether a frame that is sent on stream reaches n's Raft node.
-func (n *node) receives(stream *transport.Stream) bool {
+func (n *node) receives(stream *netstream.Stream) bool {
 	_ = stream.Send([]byte("vote"))
 	settle()
 	return len(n.frames) > 0 && <-n.frames == "vote"
 }
 
 // codeOf returns the code of a rejection, or 0.
-func codeOf(err error) transport.Code {
-	var rejected *transport.RejectedError
+func codeOf(err error) netstream.Code {
+	var rejected *netstream.RejectedError
 	if errors.As(err, &rejected) && rejected != nil {
 		return rejected.Code
 	}
@@ -230,13 +231,13 @@ func TestGate_Admit(t *testing.T) {
 		for _, tc := range []struct {
 			name   string
 			change func(*dialer)
-			want   transport.Code
+			want   netstream.Code
 		}{
 			{"older incarnation", func(d *dialer) { d.Incarnation-- }, protocol.CodeStaleDataDir},
 			{"other boot ID", func(d *dialer) { d.BootID = uuid.New() }, protocol.CodeStaleDataDir},
 			{"other directory", func(d *dialer) { d.Store = otherStore }, protocol.CodeDirectory},
-			{"malformed directory", func(d *dialer) { d.Store = "xyz" }, transport.CodeHandshake},
-			{"no incarnation", func(d *dialer) { d.Incarnation = 0 }, transport.CodeHandshake},
+			{"malformed directory", func(d *dialer) { d.Store = "xyz" }, netstream.CodeHandshake},
+			{"no incarnation", func(d *dialer) { d.Incarnation = 0 }, netstream.CodeHandshake},
 			{"directory of another member", func(d *dialer) { d.node = 3 }, protocol.CodeDirectory},
 			{"not a member", func(d *dialer) { d.node = 9 }, protocol.CodeDirectory},
 			{"itself", func(d *dialer) { *d = dialer{1, one.introduction()} }, protocol.CodeDirectory},
@@ -274,11 +275,11 @@ func TestDialRaft_AdmitsListener(t *testing.T) {
 		backup := cl.copyDir(2)
 		cl.start(2).stop()
 		cl.start(2).stop()
-		for dir, want := range map[string]transport.Code{backup: protocol.CodeStaleDataDir, t.TempDir(): protocol.CodeDirectory} {
+		for dir, want := range map[string]netstream.Code{backup: protocol.CodeStaleDataDir, t.TempDir(): protocol.CodeDirectory} {
 			cl.network.Partition(address(2), address(1)) // node 2 would stop if it learned of the rejection
 			two := cl.startAt(2, dir, address(2))
 			_, err := one.dialRaft(2)
-			var rejected *transport.RejectedError
+			var rejected *netstream.RejectedError
 			require.ErrorAs(t, err, &rejected)
 			require.Equal(t, want, rejected.Code)
 			require.False(t, rejected.ByPeer)
@@ -373,7 +374,7 @@ func TestGate_IgnoresRejectionByUntrustedPeer(t *testing.T) {
 				s.SetPeer(one.id.State().Store, datadir.Start{Incarnation: 9})
 			})
 			one = cl.start(1)
-			require.ErrorIs(t, one.Peers()[0].Err, transport.ErrRejected)
+			require.ErrorIs(t, one.Peers()[0].Err, netstream.ErrRejected)
 			require.Nil(t, one.rejected.Load())
 		})
 	}

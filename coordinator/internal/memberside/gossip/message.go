@@ -14,8 +14,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 const maxMessageBytes = 2 * statemachine.MaxCatalogBytes
@@ -28,7 +28,7 @@ type message struct {
 	Catalog *catalog.Catalog `cbor:"3,keyasint,omitzero"` // only if the receiver has reported another
 
 	// A response sets these fields to reject the request.
-	Code   transport.Code `cbor:"4,keyasint,omitzero"`
+	Code   netstream.Code `cbor:"4,keyasint,omitzero"`
 	Reason string         `cbor:"5,keyasint,omitzero"`
 
 	// Clock is the sender's wall clock. It is not part of the report, because each change of a
@@ -59,7 +59,7 @@ func (g *Gate) recordedStarts() []admission.Record {
 }
 
 // send adds this node's report to m and writes it.
-func (g *Gate) send(stream *transport.Stream, m message) error {
+func (g *Gate) send(stream *netstream.Stream, m message) error {
 	g.mu.RLock()
 	m.Start = g.cfg.Identity.Start
 	m.Earlier = g.cfg.Identity.Earlier
@@ -72,7 +72,7 @@ func (g *Gate) send(stream *transport.Stream, m message) error {
 }
 
 // receive reads a message.
-func (g *Gate) receive(stream *transport.Stream) (message, error) {
+func (g *Gate) receive(stream *netstream.Stream) (message, error) {
 	frame, err := stream.Receive(maxMessageBytes, nil)
 	if err != nil {
 		return message{}, err

@@ -13,7 +13,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // This file keeps the set of peers, and what is known of each.
@@ -70,7 +70,7 @@ type peer struct {
 	report     catalog.Report           // from the last response
 	dialError  string                   // likewise; see message.DialError
 	err        error                    // why the peer cannot take part in Raft
-	rejected   *transport.RejectedError // the cause of err, if it is a rejection
+	rejected   *netstream.RejectedError // the cause of err, if it is a rejection
 	failing    time.Time                // when err became non-nil
 	logged     string                   // the failure that was last logged
 
@@ -185,7 +185,7 @@ func (g *Gate) record(p *peer, state peerState, address string, report catalog.R
 	case state != peerDown && p.state == peerDown:
 		g.cfg.OnDown(p.node, time.Time{})
 	}
-	var rejected *transport.RejectedError
+	var rejected *netstream.RejectedError
 	if errors.As(err, &rejected) {
 		err = g.cfg.Explain(rejected)
 	}

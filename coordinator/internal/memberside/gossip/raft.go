@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -31,10 +32,10 @@ func (g *Gate) introduce() []byte {
 // admit decides whether to exchange Raft frames with a peer that has sent data in its handshake. If
 // so, the peer's start is durably recorded. Store IDs are random, so admit also rejects the
 // members of other clusters.
-func (g *Gate) admit(peer transport.Identity, data []byte) (admission.Introduction, *transport.RejectedError) {
+func (g *Gate) admit(peer transport.Identity, data []byte) (admission.Introduction, *netstream.RejectedError) {
 	var in admission.Introduction
 	if err := wire.Decode(data, &in); err != nil || in.Incarnation == 0 || !datadir.ValidStoreID(in.Store) {
-		return in, admission.Reject(transport.CodeHandshake, "malformed introduction from %s", peer)
+		return in, admission.Reject(netstream.CodeHandshake, "malformed introduction from %s", peer)
 	}
 	node := catalog.NodeID(peer.Node)
 	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, in.Store) {
@@ -52,7 +53,7 @@ func (g *Gate) admit(peer transport.Identity, data []byte) (admission.Introducti
 //
 // address must be a result of Resolve. DialRaft fails if it reaches any member but the one that
 // resolves to address, as it can after members have exchanged addresses.
-func (g *Gate) DialRaft(ctx context.Context, address, service string) (_ *transport.Stream, err error) {
+func (g *Gate) DialRaft(ctx context.Context, address, service string) (_ *netstream.Stream, err error) {
 	if g.ctx.Err() != nil {
 		return nil, errStopped
 	}
@@ -77,7 +78,7 @@ func (g *Gate) DialRaft(ctx context.Context, address, service string) (_ *transp
 // HandleRaft sets the function that receives the frames of inbound Raft and snapshot streams. An
 // error from it closes the stream. While it is nil, frames are dropped. HandleRaft waits for the
 // running calls of the previous function.
-func (g *Gate) HandleRaft(receive func(stream *transport.Stream, service string, frame []byte) error) {
+func (g *Gate) HandleRaft(receive func(stream *netstream.Stream, service string, frame []byte) error) {
 	g.receiving.Lock()
 	defer g.receiving.Unlock()
 	g.raft = receive
@@ -85,7 +86,7 @@ func (g *Gate) HandleRaft(receive func(stream *transport.Stream, service string,
 
 // ServeRaft answers a request for the Raft or snapshot service, and delivers the stream's frames
 // until it ends.
-func (g *Gate) ServeRaft(request *transport.Request) {
+func (g *Gate) ServeRaft(request *netstream.Request) {
 	from, rejected := g.admit(request.Peer, request.Data)
 	if rejected != nil {
 		request.Reject(rejected.Code, rejected.Reason)
@@ -96,12 +97,12 @@ func (g *Gate) ServeRaft(request *transport.Request) {
 		return
 	}
 	for {
-		frame, err := stream.Receive(transport.MaxFrameBytes, nil)
+		frame, err := stream.Receive(netstream.MaxFrameBytes, nil)
 		if err != nil {
 			return
 		}
 		if err := g.deliver(from, stream, request.Service, frame); err != nil {
-			if !errors.Is(err, transport.ErrClosed) && g.logLimit.Allow() {
+			if !errors.Is(err, netstream.ErrClosed) && g.logLimit.Allow() {
 				g.cfg.Logger.Warn("closed a peer's stream", "peer", g.Label(catalog.NodeID(request.Peer.Node)), "service", request.Service, "err", err)
 			}
 			return
@@ -111,13 +112,13 @@ func (g *Gate) ServeRaft(request *transport.Request) {
 
 // These errors are routine. They wrap ErrClosed, so ServeRaft does not log them.
 var (
-	errStopped    = fmt.Errorf("%w: node stopped", transport.ErrClosed)
-	errNotStarted = fmt.Errorf("%w: Raft is not running", transport.ErrClosed)
-	errOldStart   = fmt.Errorf("%w: peer has restarted or was removed", transport.ErrClosed)
+	errStopped    = fmt.Errorf("%w: node stopped", netstream.ErrClosed)
+	errNotStarted = fmt.Errorf("%w: Raft is not running", netstream.ErrClosed)
+	errOldStart   = fmt.Errorf("%w: peer has restarted or was removed", netstream.ErrClosed)
 )
 
 // deliver passes a frame to Raft, unless the sender or this node may no longer take part.
-func (g *Gate) deliver(from admission.Introduction, stream *transport.Stream, service string, frame []byte) error {
+func (g *Gate) deliver(from admission.Introduction, stream *netstream.Stream, service string, frame []byte) error {
 	g.receiving.RLock()
 	defer g.receiving.RUnlock()
 	s := g.cfg.Identity.State()

@@ -11,7 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // This file tells the rest of the node what the exchanges have shown.
@@ -134,7 +134,7 @@ func (g *Gate) Unreachable(node catalog.NodeID) bool {
 }
 
 // Rejection returns the rejection that ended the last exchange with a node, or nil.
-func (g *Gate) Rejection(node catalog.NodeID) *transport.RejectedError {
+func (g *Gate) Rejection(node catalog.NodeID) *netstream.RejectedError {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	if p := g.peers[node]; p != nil {

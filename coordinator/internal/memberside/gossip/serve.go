@@ -9,13 +9,13 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // This file answers the requests of other nodes.
 
 // ServeReports responds to a node's requests until the stream fails. It holds one message at a time.
-func (g *Gate) ServeReports(request *transport.Request) {
+func (g *Gate) ServeReports(request *netstream.Request) {
 	stream, err := request.Accept(nil)
 	if err != nil {
 		return
@@ -49,7 +49,7 @@ func (g *Gate) ServeReports(request *transport.Request) {
 
 // respond answers the request in frame. first reports whether it is the first on the stream. reached is
 // the address at which dialBack has last succeeded for the stream.
-func (g *Gate) respond(node catalog.NodeID, stream *transport.Stream, frame []byte, first bool, reached *string) error {
+func (g *Gate) respond(node catalog.NodeID, stream *netstream.Stream, frame []byte, first bool, reached *string) error {
 	request, err := decodeMessage(frame)
 	if err != nil {
 		return err
@@ -102,7 +102,7 @@ func (g *Gate) dialBack(node catalog.NodeID, address string) error {
 // The request may come from another process than the one that this node dials. Suppose that a process was
 // started from a copy of a member's store, and has continued with an empty store. Both have the
 // same node ID, but this node keeps one stream per ID. It prefers the store that the catalog lists.
-func (g *Gate) observeRequest(node catalog.NodeID, stream *transport.Stream, theirs catalog.Report) {
+func (g *Gate) observeRequest(node catalog.NodeID, stream *netstream.Stream, theirs catalog.Report) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p := g.peers[node]
@@ -130,7 +130,7 @@ func (g *Gate) observeRequest(node catalog.NodeID, stream *transport.Stream, the
 }
 
 // forgetApplicant is called when a stream from node ends. Its replacement may already be in use.
-func (g *Gate) forgetApplicant(node catalog.NodeID, stream *transport.Stream) {
+func (g *Gate) forgetApplicant(node catalog.NodeID, stream *netstream.Stream) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.applicants[node].stream == stream {

@@ -11,14 +11,14 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // copies returns a cluster with copies of the nodes' directories, which are configured with each
 // other's addresses. The nodes keep running.
 func (cl *cluster) copies(network *memnet.Network, ids ...nodeID) *cluster {
 	copies := &cluster{t: cl.t, root: cl.t.TempDir(), network: network, nodes: map[nodeID]*testNode{}, peers: cl.peers}
-	copies.networkAt = func(address string) transport.Network { return network.Host(address) }
+	copies.networkAt = func(address string) netstream.Network { return network.Host(address) }
 	copies.configure = func(cfg *Config) {
 		for _, id := range ids {
 			cfg.Seeds[id-1] = fmt.Sprintf("copy-%d:1", id)

@@ -75,10 +75,10 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // Config configures a Host. It mirrors a validated member.Config.
@@ -95,7 +95,7 @@ type Config struct {
 	Listen          string // empty if the node has no network
 	PolicyFile      string // absolute, or empty
 	ClientLimits    relay.Limits
-	Endpoint        *transport.Endpoint // may be nil if Listen is empty; Close closes it
+	Endpoint        *netstream.Endpoint // may be nil if Listen is empty; Close closes it
 	Bootstrap       catalog.Bootstrap
 	ElectionTimeout time.Duration
 	Logger          *slog.Logger // must not block
@@ -103,7 +103,7 @@ type Config struct {
 
 	// WrapRejection converts a rejected handshake into the error that the Host
 	// logs and reports.
-	WrapRejection func(*transport.RejectedError) error
+	WrapRejection func(*netstream.RejectedError) error
 }
 
 // FileSystems is the type of hooks.Env.FileSystems. A nil field selects the operating system's

@@ -27,6 +27,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
@@ -52,14 +53,14 @@ type cluster struct {
 	delay     time.Duration        // before each membership step
 	configure func(*Config)
 	// networkAt returns the network of a process with the given address.
-	networkAt func(address string) transport.Network
+	networkAt func(address string) netstream.Network
 }
 
 // withCluster runs test with a fake clock, which also detects leaked goroutines.
 func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := &cluster{t: t, root: t.TempDir(), network: memnet.New(1), nodes: map[nodeID]*testNode{}, peers: []nodeID{1, 2, 3}}
-		cl.networkAt = func(address string) transport.Network { return cl.network.Host(address) }
+		cl.networkAt = func(address string) netstream.Network { return cl.network.Host(address) }
 		defer func() { cl.stop(slices.Collect(maps.Keys(cl.nodes))...) }()
 		test(t, cl)
 	})
@@ -82,8 +83,8 @@ func (cl *cluster) dir(id nodeID) string { return filepath.Join(cl.root, fmt.Spr
 func (cl *cluster) store(id nodeID) string { return protocoltest.StorePath(cl.dir(id)) }
 
 // endpoint returns the endpoint of a process at an address. The caller must close it.
-func (cl *cluster) endpoint(self transport.Identity, at string) *transport.Endpoint {
-	endpoint, err := transport.New(cl.t.Context(), transport.Config{Identity: self, TLS: transport.Insecure, Network: cl.networkAt(at)})
+func (cl *cluster) endpoint(self transport.Identity, at string) *netstream.Endpoint {
+	endpoint, err := netstream.New(cl.t.Context(), netstream.Config{Identity: self, TLS: transport.Insecure, Network: cl.networkAt(at)})
 	require.NoError(cl.t, err)
 	return endpoint
 }
@@ -100,7 +101,7 @@ func (cl *cluster) open(id nodeID) error {
 		Dir: cl.dir(id), Cluster: "test", Node: id, Name: fmt.Sprint("node-", id), Seeds: seeds, Listen: address(id), Advertise: address(id),
 		Bootstrap:       catalog.Bootstrap{Groups: 1, Settings: catalog.Settings{Size: len(cl.peers), MaxTTL: time.Minute}},
 		ElectionTimeout: election, Logger: slog.New(slog.NewTextHandler(cl.t.Output(), nil)), Env: env,
-		WrapRejection: func(r *transport.RejectedError) error { return r },
+		WrapRejection: func(r *netstream.RejectedError) error { return r },
 	}
 	if cl.configure != nil {
 		cl.configure(&cfg)

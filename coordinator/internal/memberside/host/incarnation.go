@@ -21,10 +21,10 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // incarnation is one start of the store. It implements protocol.Replicas.
@@ -108,7 +108,7 @@ func (in *incarnation) createParts() {
 		OnRetire:         in.retire,
 		OnChange:         changed.Broadcast,
 		OnDown:           func(node statemachine.NodeID, closed time.Time) { in.raft.node().SetPeerDown(node, closed) },
-		OnRejected: func(r *transport.RejectedError) {
+		OnRejected: func(r *netstream.RejectedError) {
 			cause := protocol.ErrRolledBack
 			if r.Code == protocol.CodeDuplicateNode {
 				// The process may have taken locks among other copies, so it cannot continue

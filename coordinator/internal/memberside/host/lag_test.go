@@ -18,8 +18,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // proxy can stall single connections. It gives each its own source address, because memnet stalls
@@ -67,7 +67,7 @@ func (h *proxiedHost) Dial(ctx context.Context, to string) (net.Conn, error) {
 
 func (cl *cluster) useProxy() *proxy {
 	p := &proxy{network: cl.network}
-	cl.networkAt = func(address string) transport.Network {
+	cl.networkAt = func(address string) netstream.Network {
 		return &proxiedHost{Host: cl.network.Host(address), proxy: p, address: address}
 	}
 	return p
@@ -249,7 +249,7 @@ func TestLag_Snapshot(t *testing.T) {
 							case <-release:
 							default:
 								if fails {
-									return transport.ErrUnreachable
+									return netstream.ErrUnreachable
 								}
 								<-release
 							}

@@ -11,7 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 const (
@@ -38,7 +38,7 @@ func (cfg *Config) listen(ctx context.Context) error {
 }
 
 // serve passes a request to its service. The peer is a client, or a node that need not be a member.
-func (h *Host) serve(request *transport.Request) {
+func (h *Host) serve(request *netstream.Request) {
 	in := h.current.Load()
 	switch service := request.Service; {
 	case in.postponedErr() != nil:
@@ -46,17 +46,17 @@ func (h *Host) serve(request *transport.Request) {
 	case service == protocol.ServiceRelay:
 		in.serveRelay(request)
 	case service == protocol.ServiceSeeds && request.Peer.Node == 0 && !request.Peer.Admin:
-		request.Reject(transport.CodeIdentity, "a recovery needs an admin certificate")
+		request.Reject(netstream.CodeIdentity, "a recovery needs an admin certificate")
 	case service == protocol.ServiceSeeds:
 		in.gate.ServeSeeds(request)
 	case request.Peer.Node == 0:
-		request.Reject(transport.CodeIdentity, fmt.Sprintf("only a member may use service %.32q", service))
+		request.Reject(netstream.CodeIdentity, fmt.Sprintf("only a member may use service %.32q", service))
 	case service == protocol.ServiceReports:
 		in.gate.ServeReports(request)
 	case service == protocol.ServiceRaft, service == protocol.ServiceSnapshot:
 		in.gate.ServeRaft(request)
 	default:
-		request.Reject(transport.CodeProtocol, fmt.Sprintf("unknown service %.32q", service))
+		request.Reject(netstream.CodeProtocol, fmt.Sprintf("unknown service %.32q", service))
 	}
 }
 
@@ -66,7 +66,7 @@ var (
 )
 
 // serveRelay serves the requests of another process, if this node is a running member.
-func (in *incarnation) serveRelay(request *transport.Request) {
+func (in *incarnation) serveRelay(request *netstream.Request) {
 	err := in.catalogs.memberErr(in.id.State())
 	if in.id.State().Catalog.IsSpare(in.cfg.Node) {
 		err = errSpare

@@ -9,6 +9,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -23,9 +24,9 @@ func TestServe_ClientsReachOnlyRelay(t *testing.T) {
 					continue // for a recovery
 				}
 				_, _, err := client.Dial(t.Context(), address(1), service, nil)
-				var rejected *transport.RejectedError
+				var rejected *netstream.RejectedError
 				require.ErrorAs(t, err, &rejected, service)
-				require.Equal(t, transport.CodeIdentity, rejected.Code, service)
+				require.Equal(t, netstream.CodeIdentity, rejected.Code, service)
 			}
 		}
 

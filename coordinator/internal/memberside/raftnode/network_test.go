@@ -10,25 +10,26 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
 // testNetwork is a Network that admits every member.
 type testNetwork struct {
-	*transport.Endpoint
+	*netstream.Endpoint
 
 	mu      sync.RWMutex
-	receive func(stream *transport.Stream, service string, frame []byte) error
+	receive func(stream *netstream.Stream, service string, frame []byte) error
 }
 
 // listen returns the Network of a node. It uses TCP if network is nil. The caller must close it.
 func listen(network *memnet.Network, node statemachine.NodeID, address string) (*testNetwork, error) {
-	cfg := transport.Config{Identity: identity(node), TLS: transport.Insecure}
+	cfg := netstream.Config{Identity: identity(node), TLS: transport.Insecure}
 	if network != nil {
 		cfg.Network = network.Host(address)
 	}
-	endpoint, err := transport.New(context.Background(), cfg)
+	endpoint, err := netstream.New(context.Background(), cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -45,29 +46,29 @@ func identity(node statemachine.NodeID) transport.Identity {
 	return transport.Identity{Cluster: "test", Node: uint64(node)}
 }
 
-func (n *testNetwork) DialRaft(ctx context.Context, address, service string) (*transport.Stream, error) {
+func (n *testNetwork) DialRaft(ctx context.Context, address, service string) (*netstream.Stream, error) {
 	stream, _, err := n.Dial(ctx, address, service, nil)
 	return stream, err
 }
 
-func (n *testNetwork) HandleRaft(receive func(stream *transport.Stream, service string, frame []byte) error) {
+func (n *testNetwork) HandleRaft(receive func(stream *netstream.Stream, service string, frame []byte) error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.receive = receive
 }
 
-func (n *testNetwork) serve(request *transport.Request) {
+func (n *testNetwork) serve(request *netstream.Request) {
 	stream, err := request.Accept(nil)
 	for err == nil {
 		var frame []byte
-		frame, err = stream.Receive(transport.MaxFrameBytes, nil)
+		frame, err = stream.Receive(netstream.MaxFrameBytes, nil)
 		if err == nil {
 			err = n.deliver(stream, request.Service, frame)
 		}
 	}
 }
 
-func (n *testNetwork) deliver(stream *transport.Stream, service string, frame []byte) error {
+func (n *testNetwork) deliver(stream *netstream.Stream, service string, frame []byte) error {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	if n.receive == nil {

@@ -21,8 +21,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftlog"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // stoppedNode returns a single node that has applied an entry and was stopped.
@@ -92,7 +92,7 @@ func TestOpen_Errors(t *testing.T) {
 // panickingNetwork panics with a value that is not an error when Dragonboat starts its transport.
 type panickingNetwork struct{ Network }
 
-func (panickingNetwork) HandleRaft(receive func(*transport.Stream, string, []byte) error) {
+func (panickingNetwork) HandleRaft(receive func(*netstream.Stream, string, []byte) error) {
 	if receive != nil {
 		panic("not an error")
 	}

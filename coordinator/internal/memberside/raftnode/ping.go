@@ -7,8 +7,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // pinger sends a ping to each peer at regular intervals, however many groups they share. Unlike a
@@ -49,7 +49,7 @@ const (
 // pingedPeer is what has arrived from one peer.
 type pingedPeer struct {
 	silence *protocol.PeerSilence
-	stream  *transport.Stream // of the last frame; may be nil
+	stream  *netstream.Stream // of the last frame; may be nil
 	reads   uint64            // stream.Reads when data last arrived from the peer
 
 	ping    PingMessage // the last one
@@ -190,7 +190,7 @@ func (p *pinger) peerLocked(node statemachine.NodeID) *pingedPeer {
 }
 
 // recordFrame records that a frame of protocol.ServiceRaft has arrived on a stream.
-func (p *pinger) recordFrame(stream *transport.Stream) {
+func (p *pinger) recordFrame(stream *netstream.Stream) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	peer := p.peerLocked(statemachine.NodeID(stream.Peer().Node))

@@ -9,8 +9,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 const (
@@ -186,7 +186,7 @@ type sender struct {
 // attempt is a dial and the stream that results from it.
 type attempt struct {
 	dialed chan struct{}     // closed when the dial has returned
-	stream *transport.Stream // set before that; nil if the dial failed
+	stream *netstream.Stream // set before that; nil if the dial failed
 }
 
 // run sends the queued frames until the sender is stopped, and then waits for its attempt.
@@ -220,7 +220,7 @@ func (s *sender) send(frame []byte) (dialed bool) {
 
 // awaitStream returns the open stream, and dials if there is none. It returns nil if the peer cannot
 // be dialed.
-func (s *sender) awaitStream() *transport.Stream {
+func (s *sender) awaitStream() *netstream.Stream {
 	a := s.connect()
 	if a == nil {
 		return nil
@@ -254,7 +254,7 @@ func (s *sender) runAttempt(a *attempt) {
 }
 
 // serve completes an attempt whose dial has succeeded, and waits until its stream ends.
-func (s *sender) serve(a *attempt, stream *transport.Stream) {
+func (s *sender) serve(a *attempt, stream *netstream.Stream) {
 	stream.CloseOnDone(s.ctx)
 	s.roundTrip.Store(int64(stream.RoundTrip()))
 	a.stream = stream

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // senderTest runs the senders of node 1 at "a:1". Node 2 is at peerAddress.
@@ -46,7 +46,7 @@ func (s *senderTest) startPeer() *testNetwork {
 	peer, err := listen(s.network, 2, s.peerAddress)
 	require.NoError(s.t, err)
 	s.t.Cleanup(peer.Close)
-	peer.HandleRaft(func(_ *transport.Stream, _ string, frame []byte) error {
+	peer.HandleRaft(func(_ *netstream.Stream, _ string, frame []byte) error {
 		s.received <- frame
 		return nil
 	})
@@ -99,7 +99,7 @@ func TestSender(t *testing.T) {
 
 	simulate(t, "backs off if every stream ends", func(t *testing.T) {
 		s := newSenderTest(t)
-		s.startPeer().HandleRaft(func(*transport.Stream, string, []byte) error { return errors.New("invalid") })
+		s.startPeer().HandleRaft(func(*netstream.Stream, string, []byte) error { return errors.New("invalid") })
 		for range 1000 {
 			s.send("rejected")
 			time.Sleep(defaultElection / 1000)

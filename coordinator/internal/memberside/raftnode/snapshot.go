@@ -16,6 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -69,7 +70,7 @@ type outgoingSnapshot struct {
 	// These are set by connect.
 	slots        chan struct{} // the semaphore that the attempt holds
 	address      string
-	stream       *transport.Stream
+	stream       *netstream.Stream
 	acknowledged chan error
 
 	err error // the first failure

@@ -11,6 +11,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -19,17 +20,17 @@ import (
 // Network carries the frames of Raft between admitted members. gossip.Gate implements it.
 type Network interface {
 	// DialRaft opens a stream to protocol.ServiceRaft or protocol.ServiceSnapshot of a member.
-	DialRaft(ctx context.Context, address, service string) (*transport.Stream, error)
+	DialRaft(ctx context.Context, address, service string) (*netstream.Stream, error)
 	// HandleRaft sets the function that receives the frames of inbound streams, which may be nil.
 	// It waits for the running calls of the previous one.
-	HandleRaft(receive func(stream *transport.Stream, service string, frame []byte) error)
+	HandleRaft(receive func(stream *netstream.Stream, service string, frame []byte) error)
 }
 
 // sendFrame sends a frame on a stream that DialRaft has opened to a service at address.
 //
 // A Node that has failed sends nothing. Its state machines no longer apply entries, so as a leader
 // it would keep the others from electing one that does.
-func (c Config) sendFrame(stream *transport.Stream, address, service string, frame []byte) error {
+func (c Config) sendFrame(stream *netstream.Stream, address, service string, frame []byte) error {
 	if err := c.failure.err(); err != nil {
 		return err
 	}
@@ -152,7 +153,7 @@ type batchEncoder struct{ buffer []byte }
 // the envelope. A single message of that size is passed on, and breaks the stream.
 func (e *batchEncoder) encode(batch raftpb.MessageBatch, send func(frame []byte)) {
 	size := 1 + batch.Size()
-	if requests := batch.Requests; size > transport.MaxFrameBytes && len(requests) > 1 {
+	if requests := batch.Requests; size > netstream.MaxFrameBytes && len(requests) > 1 {
 		half := len(requests) / 2
 		batch.Requests = requests[:half]
 		e.encode(batch, send)
@@ -182,9 +183,9 @@ type inbound struct {
 
 var errInvalidMessage = errors.New("raftnode: invalid message")
 
-func (i *inbound) receive(stream *transport.Stream, service string, frame []byte) error {
+func (i *inbound) receive(stream *netstream.Stream, service string, frame []byte) error {
 	if i.failure.err() != nil {
-		return transport.ErrClosed
+		return netstream.ErrClosed
 	}
 	if service == protocol.ServiceSnapshot {
 		return i.receiveChunk(stream.Peer(), frame, stream.Send)

@@ -18,9 +18,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/leadership"
 	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 func TestTransport(t *testing.T) {
@@ -336,7 +336,7 @@ func TestBatchEncoder(t *testing.T) {
 	receive := func(e *batchEncoder, sent []raftpb.Message) (received []raftpb.Message, frames int) {
 		c := newTestInbound()
 		e.encode(raftpb.MessageBatch{DeploymentId: 1, Requests: sent}, func(frame []byte) {
-			require.LessOrEqual(t, len(frame), transport.MaxFrameBytes)
+			require.LessOrEqual(t, len(frame), netstream.MaxFrameBytes)
 			require.NoError(t, c.receiveMessages(node2, frame))
 		})
 		for _, batch := range c.batches {

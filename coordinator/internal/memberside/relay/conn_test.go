@@ -14,9 +14,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/testutil"
 	sm "github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 var validWelcome = marshal(wire.Welcome{Cluster: protocoltest.NewCluster(1).Config})
@@ -102,7 +102,7 @@ func TestDial_BadWelcome(t *testing.T) {
 			run(t, func(f *fixture) {
 				_, err := f.script(marshal(tc.welcome))
 				f.contains(err, tc.err)
-				f.equal("rejected", errors.Is(err, transport.ErrRejected), false)
+				f.equal("rejected", errors.Is(err, netstream.ErrRejected), false)
 			})
 		})
 	}
@@ -168,8 +168,8 @@ func FuzzConn(f *testing.F) {
 }
 
 // mute dials a member that accepts the stream and sends empty frames, but no responses.
-func (f *fixture) mute(serve func(*transport.Stream)) *remote.Conn {
-	f.cluster.Hosts[2].Listen(f, f.network, func(request *transport.Request) {
+func (f *fixture) mute(serve func(*netstream.Stream)) *remote.Conn {
+	f.cluster.Hosts[2].Listen(f, f.network, func(request *netstream.Request) {
 		if stream, err := request.Accept(validWelcome); err == nil {
 			serve(stream)
 		}
@@ -218,7 +218,7 @@ func TestConn_QueueIsBounded(t *testing.T) {
 		f.network.SetBuffer(protocol.MaxBatchBytes / 2) // so that no proposal leaves the queue
 		var proposals atomic.Int32
 		resume := make(chan struct{})
-		conn := f.mute(func(stream *transport.Stream) {
+		conn := f.mute(func(stream *netstream.Stream) {
 			<-resume
 			for {
 				if _, err := stream.Receive(wire.MaxRequestBytes, nil); err != nil {
@@ -240,7 +240,7 @@ func TestConn_QueueIsBounded(t *testing.T) {
 		f.equal("proposals", proposals.Load(), int32(63+1))
 	})
 	run(t, func(f *fixture) {
-		conn := f.mute(func(*transport.Stream) { <-f.Context().Done() })
+		conn := f.mute(func(*netstream.Stream) { <-f.Context().Done() })
 		for range 300_000 {
 			conn.Detach(1)
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
 	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/testutil"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -106,7 +107,7 @@ func (f *fixture) wantIdle() {
 }
 
 // endpoint returns a new process with the given identity.
-func (f *fixture) endpoint(self transport.Identity) *transport.Endpoint {
+func (f *fixture) endpoint(self transport.Identity) *netstream.Endpoint {
 	self.Cluster = protocoltest.ClusterName
 	return protocoltest.NewEndpoint(f, f.network, "client", self)
 }
@@ -116,7 +117,7 @@ func (f *fixture) dial(name string, node sm.NodeID, secret wire.Secret) (*remote
 }
 
 // hello sends any hello to the server, and returns its answer.
-func (f *fixture) hello(self transport.Identity, hello any) (*transport.Stream, wire.Welcome) {
+func (f *fixture) hello(self transport.Identity, hello any) (*netstream.Stream, wire.Welcome) {
 	stream, reply, err := f.endpoint(self).Dial(f.Context(), protocoltest.Address(1), protocol.ServiceRelay, marshal(hello))
 	f.must(err)
 	var welcome wire.Welcome
@@ -125,14 +126,14 @@ func (f *fixture) hello(self transport.Identity, hello any) (*transport.Stream, 
 }
 
 // raw returns a stream that has completed the handshake.
-func (f *fixture) raw(secret wire.Secret) *transport.Stream {
+func (f *fixture) raw(secret wire.Secret) *netstream.Stream {
 	stream, welcome := f.hello(transport.Identity{Client: "app"}, wire.Hello{Secret: secret, Instance: "pod"})
 	f.equal("refusal", welcome.Error, "")
 	return stream
 }
 
 // rawSession is like raw, but also opens a session, and discards all responses.
-func (f *fixture) rawSession(secret wire.Secret) *transport.Stream {
+func (f *fixture) rawSession(secret wire.Secret) *netstream.Stream {
 	stream := f.raw(secret)
 	go drain(stream)
 	f.must(wire.Send(stream, wire.Request{Op: wire.OpAttach, Group: 1}))
@@ -144,7 +145,7 @@ func (f *fixture) rawSession(secret wire.Secret) *transport.Stream {
 // script dials a member that answers the hello with welcome, sends frames, and disconnects after a
 // second.
 func (f *fixture) script(welcome []byte, frames ...[]byte) (*remote.Conn, error) {
-	f.cluster.Hosts[2].Listen(f, f.network, func(request *transport.Request) {
+	f.cluster.Hosts[2].Listen(f, f.network, func(request *netstream.Request) {
 		stream, err := request.Accept(welcome)
 		if err != nil {
 			return
@@ -159,9 +160,9 @@ func (f *fixture) script(welcome []byte, frames ...[]byte) (*remote.Conn, error)
 }
 
 // drain reads a stream until it ends.
-func drain(s *transport.Stream) {
+func drain(s *netstream.Stream) {
 	for {
-		if _, err := s.Receive(transport.MaxFrameBytes, nil); err != nil {
+		if _, err := s.Receive(netstream.MaxFrameBytes, nil); err != nil {
 			return
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -251,7 +252,7 @@ func TestServer_FloodIsSlowedDown(t *testing.T) {
 				for range requests {
 					request.ID++
 					f.must(wire.Send(stream, request))
-					_, err := stream.Receive(transport.MaxFrameBytes, nil)
+					_, err := stream.Receive(netstream.MaxFrameBytes, nil)
 					f.must(err)
 				}
 				if elapsed := time.Since(start); elapsed < requests/2*time.Second/excessPerSecond {

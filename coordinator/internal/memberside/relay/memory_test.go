@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
 	sm "github.com/palisade-go/palisade/statemachine"
@@ -225,10 +226,10 @@ func TestServer_MemoryIsWithinDocumentedLimit(t *testing.T) {
 			run(t, func(f *fixture) {
 				const address = "tls:1"
 				ca := tlstest.NewCA(t)
-				endpoint := func(self transport.Identity) (*transport.Endpoint, transport.TLS) {
+				endpoint := func(self transport.Identity) (*netstream.Endpoint, transport.TLS) {
 					self.Cluster = protocoltest.ClusterName
 					files := ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: self.Cluster, Member: self.Node != 0, Client: self.Client, Admin: self.Admin})
-					e, err := transport.New(f.Context(), transport.Config{Identity: self, TLS: files, Network: f.network.Host(address)})
+					e, err := netstream.New(f.Context(), netstream.Config{Identity: self, TLS: files, Network: f.network.Host(address)})
 					f.must(err)
 					f.Cleanup(e.Close)
 					return e, files

@@ -47,9 +47,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // Limits bounds the resources that clients can use. See member.ClientLimits.
@@ -175,7 +175,7 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 func evaluationSlots(processors int) int { return min(max(1, processors/2), maxEvaluating) }
 
 // Serve handles one connection and returns when it ends.
-func (s *Server) Serve(request *transport.Request) {
+func (s *Server) Serve(request *netstream.Request) {
 	c := newServerConn(s, request.Peer)
 	defer c.close(nil) // also if it is refused
 	var release func()
@@ -197,7 +197,7 @@ func (s *Server) Serve(request *transport.Request) {
 
 // Refuse tells the peer why it cannot be served at the moment. It does not reject the handshake,
 // because a client gives up when its seeds reject it.
-func Refuse(request *transport.Request, reason error) {
+func Refuse(request *netstream.Request, reason error) {
 	welcome := wire.Welcome{Error: reason.Error(), OverQuota: errors.Is(reason, errLimit), Denied: errors.Is(reason, errDenied)}
 	welcome.Outage = errors.As(reason, new(protocol.OutageError))
 	_, _ = request.Accept(wire.Encode(welcome))

@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -49,7 +50,7 @@ const (
 // progress.
 type serverConn struct {
 	s       *Server
-	stream  *transport.Stream // set by serve, and closed when ctx is canceled
+	stream  *netstream.Stream // set by serve, and closed when ctx is canceled
 	process statemachine.Process
 	owner   statemachine.Owner
 	policy  atomic.Pointer[policy.Policy] // nil if the peer may do everything; see Server.updateAccessLocked
@@ -114,7 +115,7 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 	return c
 }
 
-func (c *serverConn) serve(request *transport.Request) {
+func (c *serverConn) serve(request *netstream.Request) {
 	welcome := wire.Encode(wire.Welcome{Cluster: *c.cluster()})
 	size := 3 * len(welcome) // the transport copies it into its hello, and that into a frame
 	c.buffered.Add(size)

@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/testutil"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -615,7 +616,7 @@ func TestServer_RefusesUnsupportedRequestAndKeepsConnection(t *testing.T) {
 			request[2] = 1 // Group
 			request[3] = 7 // ID
 			f.must(wire.Send(stream, request))
-			frame, err := stream.Receive(transport.MaxFrameBytes, nil)
+			frame, err := stream.Receive(netstream.MaxFrameBytes, nil)
 			f.must(err)
 			var response wire.Response
 			f.must(wire.Decode(frame, &response))

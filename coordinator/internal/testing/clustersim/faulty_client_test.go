@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -103,7 +104,7 @@ var misuses = []misuse{
 		_ = stream.Send(frame)
 		_ = wire.Send(stream, wire.Request{Op: wire.OpQuery, Group: c.group, ID: 1})
 		var response wire.Response
-		frame, err = stream.Receive(transport.MaxFrameBytes, nil)
+		frame, err = stream.Receive(netstream.MaxFrameBytes, nil)
 		return err == nil && wire.Decode(frame, &response) == nil && response.ID == 1
 	}},
 	{"service for members", func(c *faultyConn) bool {
@@ -222,7 +223,7 @@ type faultyConn struct {
 	*remote.Conn
 	ctx      context.Context
 	address  string
-	endpoint *transport.Endpoint
+	endpoint *netstream.Endpoint
 	group    statemachine.GroupID
 	session  statemachine.SessionID
 	events   chan statemachine.Event
@@ -233,7 +234,7 @@ func (f *faultyClient) dial(ctx context.Context, address string, group statemach
 	const maxEvents = 16 // a step causes fewer
 	self := transport.Identity{Cluster: clusterName, Client: cmp.Or(f.name, faultyName), Admin: admin}
 	tls := f.r.authority.tlsFor(self, func() time.Time { return time.Time{} })
-	endpoint, err := transport.New(ctx, transport.Config{Identity: self, TLS: tls, Network: f.r.network.Host(faultyName)})
+	endpoint, err := netstream.New(ctx, netstream.Config{Identity: self, TLS: tls, Network: f.r.network.Host(faultyName)})
 	if err != nil {
 		return nil // ctx is done
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -109,7 +110,7 @@ func (r *run) forgeMessages(n *node) effect {
 	check := r.expectSameDirectories()
 	self := transport.Identity{Cluster: clusterName, Node: unknownNode}
 	tls := r.authority.tlsFor(self, func() time.Time { return time.Time{} })
-	fromUnknown, err := transport.New(r.ctx, transport.Config{Identity: self, TLS: tls, Version: protocol.Version, Network: r.network.Host("forger")})
+	fromUnknown, err := netstream.New(r.ctx, netstream.Config{Identity: self, TLS: tls, Version: protocol.Version, Network: r.network.Host("forger")})
 	require.NoError(r.t, err)
 	defer fromUnknown.Close()
 

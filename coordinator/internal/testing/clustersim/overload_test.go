@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -87,7 +88,7 @@ func (r *run) flood(*node) effect {
 	ctx, cancel := context.WithTimeout(r.ctx, r.TTL)
 	self := transport.Identity{Cluster: clusterName, Client: "flood"}
 	tls := r.authority.tlsFor(self, func() time.Time { return time.Time{} })
-	endpoint, err := transport.New(ctx, transport.Config{Identity: self, TLS: tls, Network: r.network.Host(self.Client)})
+	endpoint, err := netstream.New(ctx, netstream.Config{Identity: self, TLS: tls, Network: r.network.Host(self.Client)})
 	require.NoError(r.t, err)
 	for _, n := range r.members {
 		n.SetFaults(func(f *testcluster.Faults) { f.LogBytesPerSecond = bytesPerSecond })

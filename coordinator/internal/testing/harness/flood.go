@@ -8,14 +8,14 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // FloodCancels sends batches with the given number of Cancel commands, which may be 0, to all
 // groups of a member in turn, until ctx is done or the connection fails. It waits for no result and
 // ignores flow control. The batches have no effect, and no policy forbids them.
-func FloodCancels(ctx context.Context, from *transport.Endpoint, address string, cancels, bytesPerSecond int) {
+func FloodCancels(ctx context.Context, from *netstream.Endpoint, address string, cancels, bytesPerSecond int) {
 	secret := wire.NewSecret()
 	stream, reply, err := from.Dial(ctx, address, protocol.ServiceRelay, wire.Encode(wire.Hello{Secret: secret}))
 	if err != nil {

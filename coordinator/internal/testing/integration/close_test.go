@@ -17,8 +17,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/testutil"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // A node can be opened and stopped before its peers have ever run, and can still
@@ -171,7 +171,7 @@ func TestClose_ManyLeases(t *testing.T) {
 
 // stallSnapshots returns a network that blocks outgoing snapshot chunks while gate is closed, like a
 // peer that has stopped reading.
-func stallSnapshots(inner transport.Network, gate *harness.Gate) transport.Network {
+func stallSnapshots(inner netstream.Network, gate *harness.Gate) netstream.Network {
 	return &serviceNetwork{Network: inner, service: protocol.ServiceSnapshot, beforeWrite: func(c *serviceConn) error {
 		if c.writes == 1 {
 			return nil

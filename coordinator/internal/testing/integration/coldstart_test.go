@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -115,7 +116,7 @@ func boundedCalls(ctx context.Context) []func(*coordinator.Coordinator) error {
 }
 
 func TestColdStart_CallsWithoutDeadlineFailIfClusterIsDown(t *testing.T) {
-	const handshakeTimeout = 5 * time.Second // of package transport
+	const handshakeTimeout = 5 * time.Second // of package netstream
 	for name, dialTime := range map[string]time.Duration{"refused": 0, "silent": handshakeTimeout} {
 		runInBubble(t, name, func(t *testing.T) {
 			c := newNamedCluster(t, 3)
@@ -225,10 +226,10 @@ func TestColdStart_MemberCallFailsIfPeersNeverReport(t *testing.T) {
 			peer := protocoltest.NewEndpoint(t, m.Network.Network, m.Node(id).Address(), transport.Identity{Cluster: "locktest", Node: uint64(id)})
 			_, err := peer.Listen(t.Context(), m.Node(id).Address())
 			require.NoError(t, err)
-			peer.Serve(func(request *transport.Request) {
+			peer.Serve(func(request *netstream.Request) {
 				stream, err := request.Accept(nil)
 				for err == nil {
-					_, err = stream.Receive(transport.MaxFrameBytes, nil)
+					_, err = stream.Receive(netstream.MaxFrameBytes, nil)
 				}
 			})
 		}

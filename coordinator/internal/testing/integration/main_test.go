@@ -16,7 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
@@ -77,7 +77,7 @@ func delayLinks(c *harness.Cluster, latency time.Duration) {
 // serviceNetwork calls beforeWrite before each write on the connections that a process dials to one
 // service. An error fails the write. It finds the service's name in the hello, so TLS must be off.
 type serviceNetwork struct {
-	transport.Network
+	netstream.Network
 	service     string
 	beforeWrite func(c *serviceConn) error
 }

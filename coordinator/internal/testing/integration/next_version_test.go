@@ -13,7 +13,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // nextVersion is a test-only successor of protocol.Version, with each kind of addition that package
@@ -49,7 +49,7 @@ const (
 )
 
 type nextNetwork struct {
-	transport.Network
+	netstream.Network
 	next *nextVersion
 }
 

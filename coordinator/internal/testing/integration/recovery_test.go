@@ -26,6 +26,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -431,7 +432,7 @@ func TestRecovery_ConflictOutlastsRestart(t *testing.T) {
 // sendOrder orders one process to retire from its present cluster.
 func sendOrder(t *testing.T, c *harness.Cluster, from transport.Identity, to *harness.Node, stopped ...string) error {
 	t.Helper()
-	endpoint, err := transport.New(t.Context(), transport.Config{Identity: from, TLS: transport.Insecure, Version: protocol.Version, Network: c.Network.Host("operator")})
+	endpoint, err := netstream.New(t.Context(), netstream.Config{Identity: from, TLS: transport.Insecure, Version: protocol.Version, Network: c.Network.Host("operator")})
 	require.NoError(t, err)
 	defer endpoint.Close()
 	client := seeds.Client{Endpoint: endpoint}
@@ -456,7 +457,7 @@ func TestRecovery_OrderSpreads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
 		application := transport.Identity{Cluster: "locktest", Client: "app"}
-		require.ErrorIs(t, sendOrder(t, c, application, c.Node(1)), transport.ErrRejected)
+		require.ErrorIs(t, sendOrder(t, c, application, c.Node(1)), netstream.ErrRejected)
 		require.NoError(t, sendOrder(t, c, adminIdentity, c.Node(1)))
 		c.Node(1).Restart()
 		requireRecovered(t, c, c.Nodes()...)

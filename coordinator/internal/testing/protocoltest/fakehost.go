@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/netstream"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -132,7 +133,7 @@ type Host struct {
 func (h *Host) SetLag(d time.Duration) { h.lag.Store(int64(d)) }
 
 // Listen passes the member's inbound requests to serve, until the returned endpoint is closed.
-func (h *Host) Listen(t testing.TB, network *memnet.Network, serve func(*transport.Request)) *transport.Endpoint {
+func (h *Host) Listen(t testing.TB, network *memnet.Network, serve func(*netstream.Request)) *netstream.Endpoint {
 	t.Helper()
 	endpoint := NewEndpoint(t, network, Address(h.id), transport.Identity{Cluster: ClusterName, Node: uint64(h.id)})
 	if _, err := endpoint.Listen(t.Context(), Address(h.id)); err != nil {
@@ -143,9 +144,9 @@ func (h *Host) Listen(t testing.TB, network *memnet.Network, serve func(*transpo
 }
 
 // NewEndpoint returns an endpoint without TLS, which is closed when the test ends.
-func NewEndpoint(t testing.TB, network *memnet.Network, address string, self transport.Identity) *transport.Endpoint {
+func NewEndpoint(t testing.TB, network *memnet.Network, address string, self transport.Identity) *netstream.Endpoint {
 	t.Helper()
-	endpoint, err := transport.New(t.Context(), transport.Config{Identity: self, TLS: transport.Insecure, Network: network.Host(address)})
+	endpoint, err := netstream.New(t.Context(), netstream.Config{Identity: self, TLS: transport.Insecure, Network: network.Host(address)})
 	if err != nil {
 		t.Fatal(err)
 	}

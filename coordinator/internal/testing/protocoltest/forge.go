@@ -13,7 +13,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/netstream"
 )
 
 // This file sends the messages with which a node that is not a member could try to stop a
@@ -71,7 +71,7 @@ type forgedReport struct {
 
 // SendCatalog sends a report with c to a member. It returns nil once the member has responded, and so
 // has decoded it.
-func SendCatalog(ctx context.Context, from *transport.Endpoint, address string, c *catalog.Catalog) error {
+func SendCatalog(ctx context.Context, from *netstream.Endpoint, address string, c *catalog.Catalog) error {
 	frame, err := cbor.Marshal(forgedReport{
 		Start:   datadir.Start{Incarnation: 1},
 		Report:  catalog.Report{Address: "forger:1", Store: forgedStore, Cluster: c.ID, Version: c.Version, Generation: c.Generation},
@@ -88,6 +88,6 @@ func SendCatalog(ctx context.Context, from *transport.Endpoint, address string, 
 	if err := stream.Send(frame); err != nil {
 		return err
 	}
-	_, err = stream.Receive(transport.MaxFrameBytes, nil)
+	_, err = stream.Receive(netstream.MaxFrameBytes, nil)
 	return err
 }
