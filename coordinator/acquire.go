@@ -339,7 +339,7 @@ func (c *Coordinator) acquireGroups(ctx context.Context, r *request, s *leaseSta
 }
 
 // acquireOnce makes one attempt to obtain every part of s and to activate it. It waits for the
-// parts in ascending group order, but usually requests them together; see round.
+// parts in ascending group order, but usually requests them together; see multicall.
 func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState) callResult {
 	holding := r.enclosingLeases()
 	req := session.Request{
@@ -380,10 +380,10 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 			cl = s.nextCall()
 		}
 		if cl == nil {
-			if size := roundSize(r.groups[i:]); size > 1 {
+			if size := multicallSize(r.groups[i:]); size > 1 {
 				otherGroups = true
 				req.Holding = leaseRefs(holding)
-				cl = s.startRound(r.groups[i:i+size], req)
+				cl = s.startMulticall(r.groups[i:i+size], req)
 			}
 		}
 		result := part.group.acquire(ctx, s, holding, req, cl)
@@ -403,7 +403,7 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 	return callResult{}
 }
 
-// acquire obtains one part of s. holding lists the leases of the caller. cl is the call that a round
+// acquire obtains one part of s. holding lists the leases of the caller. cl is the call that a multicall
 // has made for the part, or nil. If that call did not queue and was rejected, acquire sends req.
 //
 // A request that does not queue is repeated if the holder may not really be using the key; see
@@ -480,12 +480,12 @@ func anyTentative(holders []statemachine.Holder) bool {
 
 // call is a request to one group that has not been granted yet.
 type call struct {
-	ref    session.Ref
-	group  *group
-	owner  *leaseState
-	claims []statemachine.Claim
-	began  time.Time
-	round  *round // nil if the call was made alone
+	ref       session.Ref
+	group     *group
+	owner     *leaseState
+	claims    []statemachine.Claim
+	began     time.Time
+	multicall *multicall // nil if the call was made alone
 	// queued is nil unless the request is queued.
 	queued    atomic.Pointer[session.Queued]
 	result    chan callResult       // buffered, so the group goroutine never blocks

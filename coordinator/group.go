@@ -45,7 +45,7 @@ type group struct {
 	backlogSource  atomic.Uint64 // see session.Session.BacklogSource
 	sessionID      atomic.Uint64
 	watchdog       wait.Watchdog
-	// lastSetFailed is set if the latest request for several groups to reach this one failed here. See roundSize.
+	// lastSetFailed is set if the latest request for several groups to reach this one failed here. See multicallSize.
 	lastSetFailed atomic.Bool
 
 	// Only the group goroutine uses the remaining fields.

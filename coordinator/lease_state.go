@@ -195,7 +195,7 @@ func (s *leaseState) addPart(cl *call, p *groupLease) {
 	} else {
 		cl.early = p
 	}
-	cl.round.answeredLocked(cl, deadlock.PartGranted)
+	cl.multicall.answeredLocked(cl, deadlock.PartGranted)
 }
 
 func (s *leaseState) addPartLocked(p *groupLease) {
@@ -228,7 +228,7 @@ func (s *leaseState) activate() error {
 	if !s.renewalFailingLocked() {
 		s.atRisk = signal{} // forget failures that ended during the wait
 	}
-	s.endRoundLocked()
+	s.endMulticallLocked()
 	s.call = nil
 	s.since = now
 	if s.hasID {
@@ -640,7 +640,7 @@ func (s *leaseState) markReleasingLocked() bool {
 
 // releasePartsLocked asks each group to remove its part.
 func (s *leaseState) releasePartsLocked() {
-	s.endRoundLocked()
+	s.endMulticallLocked()
 	var end func(*session.Session, session.Ref, clock.Instant)
 	switch {
 	case !s.phase.delivered():

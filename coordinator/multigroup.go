@@ -11,14 +11,14 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
-// round holds the calls that a request has made to several groups at once. deadlock.KeepParts
+// multicall holds the calls that a request has made to several groups at once. deadlock.KeepParts
 // gives the rules. It is guarded by the mu of the request.
 //
 // The acquiring goroutine waits for the calls in order, and leaseState.call is the one that it has
 // reached. The grant of a later call stays in call.early until then. It is not a part of the lease,
 // so neither the caller nor an observer learns of it if it is withdrawn. The group goroutines
 // withdraw calls as the answers arrive, without waking the acquiring goroutine.
-type round struct {
+type multicall struct {
 	// calls starts with the call that the acquiring goroutine has reached, and omits those that
 	// were withdrawn. states has one element for each.
 	calls  []*call
@@ -28,8 +28,8 @@ type round struct {
 	overdue bool
 }
 
-// roundSize returns how many of the remaining parts of a request to ask for at once.
-func roundSize(parts []groupClaims) int {
+// multicallSize returns how many of the remaining parts of a request to ask for at once.
+func multicallSize(parts []groupClaims) int {
 	for i, part := range parts {
 		// The group is unlikely to answer soon, so later parts would only be withdrawn again.
 		if part.group.renewalFailing.Load() || part.group.limited.Load() {
@@ -49,10 +49,10 @@ func roundSize(parts []groupClaims) int {
 	return len(parts)
 }
 
-// startRound requests all of parts at once, and returns the first call. req is the request for
+// startMulticall requests all of parts at once, and returns the first call. req is the request for
 // the first part. The others are the same, except that they do not queue.
-func (s *leaseState) startRound(parts []groupClaims, req session.Request) *call {
-	rd := &round{calls: make([]*call, len(parts)), states: make([]deadlock.PartState, len(parts))}
+func (s *leaseState) startMulticall(parts []groupClaims, req session.Request) *call {
+	mc := &multicall{calls: make([]*call, len(parts)), states: make([]deadlock.PartState, len(parts))}
 	later := req
 	later.Wait = false
 	later.Holding = nil
@@ -70,94 +70,94 @@ func (s *leaseState) startRound(parts []groupClaims, req session.Request) *call 
 			req = later
 		}
 		req.Claims = part.claims
-		rd.calls[i] = part.group.newCall(s, req)
-		rd.calls[i].round = rd
-		rd.calls[i].submit(req)
+		mc.calls[i] = part.group.newCall(s, req)
+		mc.calls[i].multicall = mc
+		mc.calls[i].submit(req)
 	}
-	s.callsStartedLocked(rd.calls...)
-	return rd.calls[0]
+	s.callsStartedLocked(mc.calls...)
+	return mc.calls[0]
 }
 
-// nextCall moves on to the next call of the round, after the current one was granted. It returns
-// nil if there is none, so that the request needs another round for its remaining parts.
+// nextCall moves on to the next call of the multicall, after the current one was granted. It returns
+// nil if there is none, so that the request needs another multicall for its remaining parts.
 func (s *leaseState) nextCall() *call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	rd := s.call.round
-	if rd == nil || len(rd.calls) == 1 {
-		s.endRoundLocked()
+	mc := s.call.multicall
+	if mc == nil || len(mc.calls) == 1 {
+		s.endMulticallLocked()
 		return nil
 	}
-	cl := rd.calls[1]
+	cl := mc.calls[1]
 	if p := cl.early; p != nil {
 		// The request never relied on this part, so its loss need not end the attempt.
 		if deadline, _ := p.deadline(); p.lost || s.c.now() >= deadline {
-			s.endRoundLocked()
+			s.endMulticallLocked()
 			return nil
 		}
 		s.addPartLocked(p)
 	}
-	rd.calls = rd.calls[1:]
-	rd.states = rd.states[1:]
+	mc.calls = mc.calls[1:]
+	mc.states = mc.states[1:]
 	s.call = cl
 	return cl
 }
 
 // markConflict records that the call was queued or rejected.
 func (cl *call) markConflict() {
-	if cl.round == nil {
+	if cl.multicall == nil {
 		return
 	}
 	cl.owner.mu.Lock()
 	defer cl.owner.mu.Unlock()
-	cl.round.answeredLocked(cl, deadlock.PartConflict)
+	cl.multicall.answeredLocked(cl, deadlock.PartConflict)
 }
 
-// answeredLocked records the answer to cl, unless that was withdrawn. rd may be nil.
-func (rd *round) answeredLocked(cl *call, state deadlock.PartState) {
-	if rd == nil {
+// answeredLocked records the answer to cl, unless that was withdrawn. mc may be nil.
+func (mc *multicall) answeredLocked(cl *call, state deadlock.PartState) {
+	if mc == nil {
 		return
 	}
-	if i := slices.Index(rd.calls, cl); i >= 0 {
-		rd.states[i] = state
-		rd.decideLocked(cl.owner)
+	if i := slices.Index(mc.calls, cl); i >= 0 {
+		mc.states[i] = state
+		mc.decideLocked(cl.owner)
 	}
 }
 
 // decideLocked withdraws the calls that s must not keep.
-func (rd *round) decideLocked(s *leaseState) {
-	keep, early := deadlock.KeepParts(rd.states, rd.overdue)
-	rd.withdrawFrom(keep)
-	if !early || rd.timer != nil {
+func (mc *multicall) decideLocked(s *leaseState) {
+	keep, early := deadlock.KeepParts(mc.states, mc.overdue)
+	mc.withdrawFrom(keep)
+	if !early || mc.timer != nil {
 		return
 	}
-	rd.timer = time.AfterFunc(deadlock.EarlyLimit(s.c.electionTimeout()), func() {
+	mc.timer = time.AfterFunc(deadlock.EarlyLimit(s.c.electionTimeout()), func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		rd.overdue = true
-		rd.decideLocked(s)
+		mc.overdue = true
+		mc.decideLocked(s)
 	})
 }
 
-// endRoundLocked withdraws the calls that the acquiring goroutine has not reached.
-func (s *leaseState) endRoundLocked() {
-	if s.call == nil || s.call.round == nil {
+// endMulticallLocked withdraws the calls that the acquiring goroutine has not reached.
+func (s *leaseState) endMulticallLocked() {
+	if s.call == nil || s.call.multicall == nil {
 		return
 	}
-	rd := s.call.round
-	rd.withdrawFrom(1)
-	if rd.timer != nil {
-		rd.timer.Stop()
+	mc := s.call.multicall
+	mc.withdrawFrom(1)
+	if mc.timer != nil {
+		mc.timer.Stop()
 	}
 }
 
 // withdrawFrom cancels the calls from index i on. Cancel leaves no minimum hold or lock-delay.
-func (rd *round) withdrawFrom(i int) {
-	for _, cl := range rd.calls[i:] {
+func (mc *multicall) withdrawFrom(i int) {
+	for _, cl := range mc.calls[i:] {
 		cl.cancel()
 	}
-	rd.calls = rd.calls[:i]
-	rd.states = rd.states[:i]
+	mc.calls = mc.calls[:i]
+	mc.states = mc.states[:i]
 }
 
 // confirmDelayDivisor sets the delay of a lazy confirmation, as a fraction of the election timeout.

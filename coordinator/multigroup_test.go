@@ -53,7 +53,7 @@ func startWithEarlyPart(ctx context.Context, t *testing.T, c *Coordinator, b *fa
 	return set, result, resume
 }
 
-func TestRound_WithdrawsEarlyPartWithoutDelay(t *testing.T) {
+func TestMulticall_WithdrawsEarlyPartWithoutDelay(t *testing.T) {
 	type env struct {
 		c      *Coordinator
 		resume func()
@@ -80,7 +80,7 @@ func TestRound_WithdrawsEarlyPartWithoutDelay(t *testing.T) {
 	}
 }
 
-func TestRound_KeepsEarlierPartAndQueuesBehindWaiter(t *testing.T) {
+func TestMulticall_KeepsEarlierPartAndQueuesBehindWaiter(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		reader := mustAcquire(t, c, key2, WithShared())
 		writer := spawn(func() error {
@@ -98,7 +98,7 @@ func TestRound_KeepsEarlierPartAndQueuesBehindWaiter(t *testing.T) {
 }
 
 // The withdrawal cannot commit, but the request still takes its turn in the first group.
-func TestRound_DoesNotWaitForWithdrawal(t *testing.T) {
+func TestMulticall_DoesNotWaitForWithdrawal(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		blocker := mustAcquire(t, c, key1)
 		_, result, resume1 := startWithEarlyPart(t.Context(), t, c, b)
@@ -112,7 +112,7 @@ func TestRound_DoesNotWaitForWithdrawal(t *testing.T) {
 	})
 }
 
-func TestRound_StopsAtFailingGroup(t *testing.T) {
+func TestMulticall_StopsAtFailingGroup(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		b.setFault(1, rejectProposal)
 		defer b.setFault(1, nil)
@@ -122,7 +122,7 @@ func TestRound_StopsAtFailingGroup(t *testing.T) {
 	})
 }
 
-func TestRound_ReportsContentionOnlyOfKeptPart(t *testing.T) {
+func TestMulticall_ReportsContentionOnlyOfKeptPart(t *testing.T) {
 	for name, kept := range map[string]bool{"kept": true, "withdrawn": false} {
 		t.Run(name, func(t *testing.T) {
 			runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
@@ -141,7 +141,7 @@ func TestRound_ReportsContentionOnlyOfKeptPart(t *testing.T) {
 	}
 }
 
-func TestRound_RequestsLostEarlyPartAgain(t *testing.T) {
+func TestMulticall_RequestsLostEarlyPartAgain(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		set, result, resume := startWithEarlyPart(t.Context(), t, c, b, WithMaxHold(time.Hour))
 		early := b.holdersOfKey2()[0]
@@ -155,7 +155,7 @@ func TestRound_RequestsLostEarlyPartAgain(t *testing.T) {
 	})
 }
 
-func TestRound_RevokedEarlyPartFailsRequest(t *testing.T) {
+func TestMulticall_RevokedEarlyPartFailsRequest(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		_, result, resume := startWithEarlyPart(t.Context(), t, c, b)
 		revoke := statemachine.Revoke{Key: key2, Token: b.holdersOfKey2()[0].Token}
@@ -167,7 +167,7 @@ func TestRound_RevokedEarlyPartFailsRequest(t *testing.T) {
 }
 
 // The holder of key1 asks for key2 while the AcquireAll that waits for key1 is withdrawing it.
-func TestRound_EarlyPartCausesNoDeadlockError(t *testing.T) {
+func TestMulticall_EarlyPartCausesNoDeadlockError(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		outer := mustAcquire(t, c, key1)
 		_, _, resume1 := startWithEarlyPart(t.Context(), t, c, b)
@@ -180,7 +180,7 @@ func TestRound_EarlyPartCausesNoDeadlockError(t *testing.T) {
 	})
 }
 
-func TestRound_TryWaitsForTentativeHolder(t *testing.T) {
+func TestMulticall_TryWaitsForTentativeHolder(t *testing.T) {
 	tests := map[string]struct {
 		blocked bool // key1 is locked
 		want    error
@@ -214,7 +214,7 @@ func TestRound_TryWaitsForTentativeHolder(t *testing.T) {
 }
 
 // A scheduled job tries key2 just when an AcquireAll has been granted it early.
-func TestRound_EarlyPartOfWaitingRequestFailsNoTry(t *testing.T) {
+func TestMulticall_EarlyPartOfWaitingRequestFailsNoTry(t *testing.T) {
 	for _, opts := range [][]AcquireOption{nil, {WithMinHold(time.Minute)}} {
 		for blocked, want := range map[bool]error{true: nil, false: ErrLocked} {
 			runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
@@ -235,7 +235,7 @@ func TestRound_EarlyPartOfWaitingRequestFailsNoTry(t *testing.T) {
 	}
 }
 
-func TestRound_EarlyPartWithLastPermitFailsNoTry(t *testing.T) {
+func TestMulticall_EarlyPartWithLastPermitFailsNoTry(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		onePermit := WithPermits(1, 2)
 		mustAcquire(t, c, key1, WithPermits(2, 2))
@@ -251,7 +251,7 @@ func TestRound_EarlyPartWithLastPermitFailsNoTry(t *testing.T) {
 	})
 }
 
-func TestRound_RepeatedWaitTakesNoEarlyPart(t *testing.T) {
+func TestMulticall_RepeatedWaitTakesNoEarlyPart(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		mustAcquire(t, c, key1)
 		_, err := c.AcquireAll(t.Context(), bothKeys, WithWaitTimeout(time.Millisecond))
@@ -263,7 +263,7 @@ func TestRound_RepeatedWaitTakesNoEarlyPart(t *testing.T) {
 	})
 }
 
-func TestRound_ShortHoldNeedsNoConfirmation(t *testing.T) {
+func TestMulticall_ShortHoldNeedsNoConfirmation(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		before := c.Status().Batches
 		set, err := c.AcquireAll(t.Context(), bothKeys)
@@ -276,7 +276,7 @@ func TestRound_ShortHoldNeedsNoConfirmation(t *testing.T) {
 }
 
 // The group also lists the reader of the other key, which is not the reason for the rejection.
-func TestRound_TryWaitsForTentativeHolderBesideReader(t *testing.T) {
+func TestMulticall_TryWaitsForTentativeHolderBesideReader(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		const sharedKey = "{" + key2 + "}shared"
 		mustAcquire(t, c, sharedKey, WithShared())
@@ -295,7 +295,7 @@ func TestRound_TryWaitsForTentativeHolderBesideReader(t *testing.T) {
 	})
 }
 
-func TestRound_TryGivesUpOnCrashedTentativeHolder(t *testing.T) {
+func TestMulticall_TryGivesUpOnCrashedTentativeHolder(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		owner := statemachine.Owner{1}
 		claims := []statemachine.Claim{{Key: key2, Mode: statemachine.Exclusive}}
@@ -312,7 +312,7 @@ func TestRound_TryGivesUpOnCrashedTentativeHolder(t *testing.T) {
 	})
 }
 
-func TestRound_TryStopsAtGroupOfLastFailure(t *testing.T) {
+func TestMulticall_TryStopsAtGroupOfLastFailure(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		// try reports whether the call had key2 before group 1 answered.
 		try := func(first string, want error) (early bool) {
@@ -342,7 +342,7 @@ func TestRound_TryStopsAtGroupOfLastFailure(t *testing.T) {
 }
 
 // The timer of a try restarts for each group, which may have been asked only after the one before.
-func TestRound_TryHasTimeoutForEachGroup(t *testing.T) {
+func TestMulticall_TryHasTimeoutForEachGroup(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		resume1 := b.holdProposals(1)
 		resume2 := b.holdProposals(2)
@@ -358,7 +358,7 @@ func TestRound_TryHasTimeoutForEachGroup(t *testing.T) {
 	})
 }
 
-func TestRound_LaterPartDoesNotQueue(t *testing.T) {
+func TestMulticall_LaterPartDoesNotQueue(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		holder := mustAcquire(t, c, key2)
 		resume := b.holdProposals(1)

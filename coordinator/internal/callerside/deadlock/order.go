@@ -6,7 +6,7 @@ import "time"
 //
 // Such a request has one part for each group. Requests that obtain their parts in ascending group
 // order cannot deadlock, but need one commit per group, one after the other. A request therefore
-// proceeds in rounds. A round asks all remaining groups at once. Only its first part may queue. The
+// proceeds in multicalls. A multicall asks all remaining groups at once. Only its first part may queue. The
 // others are granted if their keys are free and have no waiter, and are rejected otherwise.
 //
 // A part is early if it was granted while a part before it was not. An early part breaks the order,
@@ -21,12 +21,12 @@ import "time"
 //     one group would lock keys of another. So early parts are also withdrawn after a time limit.
 //
 // The parts before the first conflict are never withdrawn, and the request then waits for the part
-// that conflicted. Each round thus leaves it with more parts than it had, as if it had visited the
+// that conflicted. Each multicall thus leaves it with more parts than it had, as if it had visited the
 // groups in order, and requests that collide cannot keep each other from finishing.
 //
 // The package is deterministic and uses no goroutines, locks or clocks.
 
-// PartState is what a process knows about one part of a round.
+// PartState is what a process knows about one part of a multicall.
 type PartState uint8
 
 // The states of a part.
@@ -36,11 +36,11 @@ const (
 	PartConflict                  // the part is queued, or was rejected
 )
 
-// EarlyLimit returns how long a round may keep early parts. A limit that is too short costs only
-// another round.
+// EarlyLimit returns how long a multicall may keep early parts. A limit that is too short costs only
+// another multicall.
 func EarlyLimit(electionTimeout time.Duration) time.Duration { return electionTimeout / 2 }
 
-// KeepParts returns the number of leading parts of a round that stay in place. The caller must withdraw
+// KeepParts returns the number of leading parts of a multicall that stay in place. The caller must withdraw
 // the others, whether or not they have been granted. parts is in ascending group order.
 //
 // early reports whether a part that stays is early. The caller must call Decide again with overdue

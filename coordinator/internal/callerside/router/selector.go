@@ -92,11 +92,11 @@ type selector struct {
 	reads, watches int
 	validUntil     time.Time // of the first lease to end, as of the last proposal; zero without one
 
-	state state
-	since time.Time // when the state was entered
-	round round     // the checks of this state
-	view  view      // of the last step
-	out   actions   // for the next step to return
+	state  state
+	since  time.Time // when the state was entered
+	checks checkSet  // of this state
+	view   view      // of the last step
+	out    actions   // for the next step to return
 
 	rank        rank                // of the current member when it last passed
 	leader      statemachine.NodeID // as last reported by the current member
@@ -109,8 +109,8 @@ type selector struct {
 	returnAt    time.Time           // of the next attempt
 }
 
-// round holds the checks of one search, or of one attempt to return.
-type round struct {
+// checkSet holds the checks of one search, or of one attempt to return.
+type checkSet struct {
 	started   map[statemachine.NodeID]time.Time // the zero time once the member has passed
 	best      statemachine.NodeID
 	bestRank  rank
@@ -166,10 +166,10 @@ func (s *selector) withinLease(now time.Time, wait time.Duration) time.Duration 
 }
 
 func (s *selector) enter(now time.Time, next state) {
-	s.out.stopChecks = s.out.stopChecks || len(s.round.started) > 0
+	s.out.stopChecks = s.out.stopChecks || len(s.checks.started) > 0
 	s.state = next
 	s.since = now
-	s.round = round{started: map[statemachine.NodeID]time.Time{}, unreadyAt: now.Add(protocol.ResponseTimeout(s.election))}
+	s.checks = checkSet{started: map[statemachine.NodeID]time.Time{}, unreadyAt: now.Add(protocol.ResponseTimeout(s.election))}
 }
 
 // activate reports that the process needs the group.
@@ -214,7 +214,7 @@ func (s *selector) propose(now time.Time, send session.Send) bool {
 		return false
 	}
 	s.suspect(now)
-	s.round.late = true
+	s.checks.late = true
 	return true
 }
 
@@ -264,25 +264,25 @@ func (s *selector) reconsider(time.Time) { s.returnDelay = 0 }
 // If a proposal was late and even the first member to pass is slow, the whole group is busy. Hundreds of
 // clients would then keep searching, switching and returning, which is more work than their calls.
 func (s *selector) passed(now time.Time, id statemachine.NodeID, r rank) {
-	started, ok := s.round.started[id]
+	started, ok := s.checks.started[id]
 	if !ok {
-		return // an input has ended its round
+		return // an input has stopped the check
 	}
-	s.round.started[id] = time.Time{}
+	s.checks.started[id] = time.Time{}
 	slow := now.Sub(started) > s.elections(prompt)+dialRoundTrips*s.view.roundTrip
-	if s.round.late && slow && s.round.bestRank == rankNone && !s.view.isMember {
+	if s.checks.late && slow && s.checks.bestRank == rankNone && !s.view.isMember {
 		s.busyUntil = now.Add(s.elections(busyTime))
 	}
 	wait := min(max(now.Sub(started), s.elections(grace)), s.election)
 	if r == rankLowDisk {
 		wait = s.election
 	}
-	if r > s.round.bestRank {
-		s.round.best = id
-		s.round.bestRank = r
-		s.round.endAt = now.Add(s.withinLease(now, wait))
-	} else if r == s.round.bestRank && id == s.view.current.id {
-		s.round.best = id
+	if r > s.checks.bestRank {
+		s.checks.best = id
+		s.checks.bestRank = r
+		s.checks.endAt = now.Add(s.withinLease(now, wait))
+	} else if r == s.checks.bestRank && id == s.view.current.id {
+		s.checks.best = id
 	}
 }
 
@@ -347,8 +347,8 @@ func (s *selector) stepFaults(now time.Time) {
 	s.enter(now, stateSearching)
 	// A check of the standby would double the work of all these clients, and a late renewal causes one anyway.
 	if i := s.standby(); i >= 0 && s.cost(current) == costUnlikely && !s.callWaits() && !s.view.isMember {
-		s.round.best = s.view.candidates[i].id
-		s.round.bestRank = rankStable
+		s.checks.best = s.view.candidates[i].id
+		s.checks.bestRank = rankStable
 	}
 }
 
@@ -362,7 +362,7 @@ func (s *selector) stepSteady(now time.Time) {
 	// replica sees no more changes, and the watch would wait forever without any timeout.
 	if s.watches > 0 && s.due(now, s.since.Add(s.elections(watchInterval))) {
 		s.enter(now, stateSearching)
-		s.round.keepUntil = now.Add(s.election) // nothing suggests a fault
+		s.checks.keepUntil = now.Add(s.election) // nothing suggests a fault
 		return
 	}
 	if s.rank == rankStable && s.preferred() == s.view.current.id {
@@ -408,9 +408,9 @@ func (s *selector) preferred() statemachine.NodeID {
 func (s *selector) stepReturning(now time.Time) {
 	current := s.view.current.id
 	switch {
-	case s.round.bestRank == rankStable && s.round.best != current:
+	case s.checks.bestRank == rankStable && s.checks.best != current:
 		s.useBest(now)
-	case s.round.bestRank != rankNone || s.due(now, s.round.unreadyAt):
+	case s.checks.bestRank != rankNone || s.due(now, s.checks.unreadyAt):
 		s.enter(now, stateSteady)
 		s.out.next = now
 	case s.due(now, s.since.Add(s.elections(returnMargin))):
@@ -419,29 +419,29 @@ func (s *selector) stepReturning(now time.Time) {
 }
 
 func (s *selector) stepSearching(now time.Time) {
-	if s.round.bestRank != rankNone && s.mayEnd(now) {
+	if s.checks.bestRank != rankNone && s.mayEnd(now) {
 		s.useBest(now)
 		return
 	}
-	if s.due(now, s.round.unreadyAt) { // repeats, because a read can make the route ready meanwhile
+	if s.due(now, s.checks.unreadyAt) { // repeats, because a read can make the route ready meanwhile
 		s.out.unready = true
-		s.round.unreadyAt = now.Add(protocol.ResponseTimeout(s.election))
-		s.stepAt(s.round.unreadyAt)
+		s.checks.unreadyAt = now.Add(protocol.ResponseTimeout(s.election))
+		s.stepAt(s.checks.unreadyAt)
 	}
-	if s.round.bestRank == rankStable {
+	if s.checks.bestRank == rankStable {
 		return
 	}
 	byCost := func(a, b candidate) int { return cmp.Compare(s.cost(a), s.cost(b)) }
 	for _, c := range slices.SortedStableFunc(slices.Values(s.view.candidates), byCost) {
-		if _, started := s.round.started[c.id]; !started && !s.mayCheck(now, s.cost(c)) {
+		if _, started := s.checks.started[c.id]; !started && !s.mayCheck(now, s.cost(c)) {
 			return
 		}
 		s.check(now, c.id)
 	}
-	if s.mayCheck(now, costDial) && s.due(now, s.round.seedsAt) {
+	if s.mayCheck(now, costDial) && s.due(now, s.checks.seedsAt) {
 		s.out.dialSeeds = true
-		s.round.seedsAt = now.Add(s.elections(callPatience))
-		s.stepAt(s.round.seedsAt)
+		s.checks.seedsAt = now.Add(s.elections(callPatience))
+		s.stepAt(s.checks.seedsAt)
 	}
 }
 
@@ -454,19 +454,19 @@ func (s *selector) stepSearching(now time.Time) {
 func (s *selector) mayEnd(now time.Time) bool {
 	current := s.view.current
 	switch {
-	case s.round.bestRank == rankStable && s.round.best == current.id:
+	case s.checks.bestRank == rankStable && s.checks.best == current.id:
 		return true
 	case s.view.receiving:
 		s.stepAt(now.Add(s.elections(grace))) // no input reports the end
 		return false
-	case s.round.bestRank != rankStable:
-		return s.due(now, s.round.endAt)
+	case s.checks.bestRank != rankStable:
+		return s.due(now, s.checks.endAt)
 	case s.cost(current) != costCurrent || current.silent:
 		return true
 	case current.local && s.rank == rankNone:
-		return s.due(now, s.round.endAt.Add(s.elections(startupGrace)))
+		return s.due(now, s.checks.endAt.Add(s.elections(startupGrace)))
 	}
-	return s.due(now, s.round.endAt) && s.due(now, s.round.keepUntil)
+	return s.due(now, s.checks.endAt) && s.due(now, s.checks.keepUntil)
 }
 
 // cost is the order in which a search checks the members.
@@ -496,7 +496,7 @@ func (s *selector) cost(c candidate) cost {
 // may start.
 func (s *selector) mayCheck(now time.Time, next cost) bool {
 	for _, c := range s.view.candidates {
-		started := s.round.started[c.id]
+		started := s.checks.started[c.id]
 		if !started.IsZero() && !s.due(now, started.Add(s.withinLease(started, s.patience(c, next)))) {
 			return false
 		}
@@ -525,16 +525,16 @@ func (s *selector) patience(c candidate, next cost) time.Duration {
 }
 
 func (s *selector) check(now time.Time, id statemachine.NodeID) {
-	if _, started := s.round.started[id]; !started {
-		s.round.started[id] = now
+	if _, started := s.checks.started[id]; !started {
+		s.checks.started[id] = now
 		s.out.check = append(s.out.check, id)
 	}
 }
 
 func (s *selector) useBest(now time.Time) {
-	s.out.use = s.round.best
+	s.out.use = s.checks.best
 	s.out.next = now // with a view of that member
-	s.rank = s.round.bestRank
+	s.rank = s.checks.bestRank
 	s.leaderLost = false
 	s.enter(now, stateSteady)
 }

@@ -114,7 +114,7 @@ type Failover struct {
 	self     catalog.ReplicaID
 	election time.Duration
 	received map[catalog.ReplicaID]received
-	round    failoverRound
+	attempt  failoverAttempt
 }
 
 type received struct {
@@ -122,10 +122,10 @@ type received struct {
 	at time.Time
 }
 
-// failoverRound is an attempt to replace the leader in one term.
-type failoverRound struct {
+// failoverAttempt is an attempt to replace the leader in one term.
+type failoverAttempt struct {
 	suspicion Suspicion // this replica's own
-	down      time.Time // the State.Down that caused the round
+	down      time.Time // the State.Down that caused the attempt
 	start     time.Time
 	sent      time.Time // when the suspicion was last sent
 	majority  time.Time // when a majority first agreed
@@ -153,29 +153,29 @@ func (d *Failover) Step(now time.Time, s FailoverState) (a FailoverAction) {
 	if !d.Suspects(now, s) || !slices.Contains(s.Voters, d.self) {
 		return FailoverAction{}
 	}
-	r := &d.round
-	if r.suspicion.Term != s.Term || !r.down.Equal(s.Down) {
-		*r = failoverRound{suspicion: Suspicion{Leader: s.Leader.ID, Term: s.Term}, down: s.Down, start: now}
+	attempt := &d.attempt
+	if attempt.suspicion.Term != s.Term || !attempt.down.Equal(s.Down) {
+		*attempt = failoverAttempt{suspicion: Suspicion{Leader: s.Leader.ID, Term: s.Term}, down: s.Down, start: now}
 	}
 	// The term has risen, so an election is in progress. Give it time to finish, because
 	// another campaign would raise the term again and cancel it.
-	if s.Term > s.Leader.Term && now.Sub(r.start) < d.election/graceDivisor {
+	if s.Term > s.Leader.Term && now.Sub(attempt.start) < d.election/graceDivisor {
 		return FailoverAction{}
 	}
 	// Fix this replica's rank when it first sends the suspicion. The leader's last entries
 	// may still be arriving. If two voters each compared their current log with the position
 	// that the other sent earlier, each could rank itself first, and they would split the
 	// vote.
-	if r.sent.IsZero() {
-		r.suspicion.Slow = s.Slow
-		r.suspicion.Log = s.Log
+	if attempt.sent.IsZero() {
+		attempt.suspicion.Slow = s.Slow
+		attempt.suspicion.Log = s.Log
 	}
 	peers := slices.DeleteFunc(slices.Clone(s.Voters), func(id catalog.ReplicaID) bool { return id == d.self || id == s.Leader.ID })
-	if now.Sub(r.sent) >= d.election/resendDivisor {
+	if now.Sub(attempt.sent) >= d.election/resendDivisor {
 		a.SendTo = peers
-		r.sent = now
+		attempt.sent = now
 	}
-	a.Suspicion = r.suspicion
+	a.Suspicion = attempt.suspicion
 	a.Campaign = d.shouldCampaign(now, peers, s.Unreachable)
 	return a
 }
@@ -183,7 +183,7 @@ func (d *Failover) Step(now time.Time, s FailoverState) (a FailoverAction) {
 // shouldCampaign reports whether a majority suspects the leader and this replica ranks first
 // among them. peers lists the voters other than this one and the leader.
 func (d *Failover) shouldCampaign(now time.Time, peers, unreachable []catalog.ReplicaID) bool {
-	own := d.round.suspicion
+	own := d.attempt.suspicion
 	agreeing := 1    // voters that suspect the leader, including this one
 	complete := true // every reachable peer is among them
 	for _, id := range peers {
@@ -204,8 +204,8 @@ func (d *Failover) shouldCampaign(now time.Time, peers, unreachable []catalog.Re
 	if agreeing < catalog.Quorum(voters) {
 		return false
 	}
-	if d.round.majority.IsZero() {
-		d.round.majority = now
+	if d.attempt.majority.IsZero() {
+		d.attempt.majority = now
 	}
 	// A voter whose suspicion has not arrived may be the better candidate, and may have a
 	// majority of its own. If both campaigned, they would split the vote. So wait for all
@@ -217,5 +217,5 @@ func (d *Failover) shouldCampaign(now time.Time, peers, unreachable []catalog.Re
 	//  2. D and E find A silent. B and C do so one interval later. All four are far apart.
 	//  3. The suspicions of D and E arrive, and give both B and C a majority. Each campaigns, because
 	//     the other's suspicion arrives one interval later. That happens in every group that A led.
-	return complete || now.Sub(d.round.majority) >= d.election/waitDivisor
+	return complete || now.Sub(d.attempt.majority) >= d.election/waitDivisor
 }

@@ -10,17 +10,17 @@ import (
 // This file decides whether a member is persistently much slower than its peers, in
 // which case it should not lead. It performs no I/O and reads no clock.
 //
-// A member measures itself in rounds of one election timeout, and only while its log is
-// written. Its latency in a round is its longest local delay (of a log write, an apply or a
+// A member measures itself in intervals of one election timeout, and only while its log is
+// written. Its latency in an interval is its longest local delay (of a log write, an apply or a
 // timer) plus the median round trip time to its peers.
 //
 // Suppose that one member has a slow link. All of its round trips are long, but so is one round
 // trip of every other member. By the longest round trip, all members would be equally slow and
 // none would step down. By the median, only the one behind the link is.
 //
-// A round is bad if the latency exceeds both a minimum and four times the latency of at
-// least half of the peers. Five consecutive bad rounds make the member slow, and so does a
-// longer period in which more than a third are bad. Ten consecutive good rounds end that
+// An interval is bad if the latency exceeds both a minimum and four times the latency of at
+// least half of the peers. Five consecutive bad intervals make the member slow, and so does a
+// longer period in which more than a third are bad. Ten consecutive good intervals end that
 // state. That number doubles each time the member soon becomes slow again (a relapse), because
 // leading may itself be the cause.
 
@@ -34,43 +34,43 @@ const (
 	minLatency        = 50 * time.Millisecond
 	minLatencyDivisor = 20
 
-	// stallElections is the latency, in election timeouts, above which a round is bad even
+	// stallElections is the latency, in election timeouts, above which an interval is bad even
 	// without a peer to compare with.
 	stallElections = 2
 
-	// A bad round adds penalty to the score, and a good one subtracts 1. A single stall is thus
-	// forgotten, and the score rises over time only if more than a third of the rounds are bad.
+	// A bad interval adds penalty to the score, and a good one subtracts 1. A single stall is thus
+	// forgotten, and the score rises over time only if more than a third of the intervals are bad.
 	penalty   = 2
 	slowScore = 5 * penalty
 
-	// sampleRounds is the number of rounds that a sample covers, and for which it is valid.
+	// sampleIntervals is the number of intervals that a sample covers, and for which it is valid.
 	//
-	// Suppose that all members stall in every second round, but not in the same rounds. If a
-	// sample covered only the last round, each member would compare its stall with a good round
+	// Suppose that all members stall in every second interval, but not in the same intervals. If a
+	// sample covered only the last interval, each member would compare its stall with a good interval
 	// of its peers, and all would become slow although none is worse than the others. A score
-	// rises only if stalls are less than penalty+1 rounds apart. A sample that holds the highest
-	// latency of that many rounds therefore includes a stall of every peer that stalls as often.
-	sampleRounds = penalty + 1
+	// rises only if stalls are less than penalty+1 intervals apart. A sample that holds the highest
+	// latency of that many intervals therefore includes a stall of every peer that stalls as often.
+	sampleIntervals = penalty + 1
 
-	// A slow member recovers after minRecoveryRounds consecutive good rounds. Suppose that it is
+	// A slow member recovers after minRecoveryIntervals consecutive good intervals. Suppose that it is
 	// slow only under the load of leading. It steps down, recovers, receives groups from leader
-	// balancing and becomes slow again. Each such relapse doubles the number of rounds, up to
-	// maxRecoveryRounds, so that the cycle becomes rare.
-	minRecoveryRounds = 10
-	maxRecoveryRounds = 320
-	// relapseRounds is how long after a recovery becoming slow counts as a relapse.
-	relapseRounds = 600
+	// balancing and becomes slow again. Each such relapse doubles the number of intervals, up to
+	// maxRecoveryIntervals, so that the cycle becomes rare.
+	minRecoveryIntervals = 10
+	maxRecoveryIntervals = 320
+	// relapseIntervals is how long after a recovery becoming slow counts as a relapse.
+	relapseIntervals = 600
 )
 
-// LatencySample is what a member tells its peers in each round.
+// LatencySample is what a member tells its peers in each interval.
 type LatencySample struct {
-	Latency time.Duration // highest of its recent rounds
+	Latency time.Duration // highest of its recent intervals
 	Slow    bool
 }
 
 type peerLatency struct {
 	LatencySample
-	round     int           // in which the sample arrived
+	interval  int           // in which the sample arrived
 	roundTrip time.Duration // 0 if unknown
 }
 
@@ -78,14 +78,14 @@ type peerLatency struct {
 type OutlierDetector struct {
 	election time.Duration
 	peers    map[statemachine.NodeID]peerLatency
-	round    int
-	recent   [sampleRounds]time.Duration
+	interval int
+	recent   [sampleIntervals]time.Duration
 
 	slow      bool
 	score     int // see penalty; the member becomes slow at slowScore; 0 while slow
-	good      int // consecutive good rounds while slow
+	good      int // consecutive good intervals while slow
 	needed    int // value of good at which the member recovers
-	recovered int // round of the last recovery
+	recovered int // interval of the last recovery
 }
 
 // NewOutlierDetector returns the Detector of a member with the given election timeout.
@@ -100,7 +100,7 @@ func (d *OutlierDetector) Sample() LatencySample {
 
 // Receive records a peer's sample.
 func (d *OutlierDetector) Receive(from statemachine.NodeID, r LatencySample) {
-	d.peers[from] = peerLatency{r, d.round, d.peers[from].roundTrip}
+	d.peers[from] = peerLatency{r, d.interval, d.peers[from].roundTrip}
 }
 
 // SetRoundTrip records the round trip time to a peer, if that peer has a valid sample.
@@ -111,19 +111,19 @@ func (d *OutlierDetector) SetRoundTrip(to statemachine.NodeID, roundTrip time.Du
 	}
 }
 
-// Undecided reports whether the member has had recent bad rounds but is not slow yet, or good
-// rounds but is still slow. The caller should then cause further rounds, even if the cluster
+// Undecided reports whether the member has had recent bad intervals but is not slow yet, or good
+// intervals but is still slow. The caller should then cause further intervals, even if the cluster
 // is idle. Otherwise a slow leader with few requests would delay five of them before it stepped
 // down, and a member that has recovered would count as slow until the log had been written in
-// ten more rounds.
+// ten more intervals.
 func (d *OutlierDetector) Undecided() bool { return d.score > 0 || d.good > 0 }
 
-// EndRound evaluates a round with the given longest local delay. It returns the median
+// EndInterval evaluates an interval with the given longest local delay. It returns the median
 // round trip time.
-func (d *OutlierDetector) EndRound(local time.Duration) (network time.Duration) {
+func (d *OutlierDetector) EndInterval(local time.Duration) (network time.Duration) {
 	var roundTrips []time.Duration
 	for id, p := range d.peers {
-		if d.round-p.round >= sampleRounds {
+		if d.interval-p.interval >= sampleIntervals {
 			delete(d.peers, id)
 		} else if p.roundTrip > 0 {
 			roundTrips = append(roundTrips, p.roundTrip)
@@ -133,13 +133,13 @@ func (d *OutlierDetector) EndRound(local time.Duration) (network time.Duration) 
 	if len(roundTrips) > 0 {
 		network = roundTrips[(len(roundTrips)-1)/2]
 	}
-	d.round++
-	d.recent[d.round%sampleRounds] = local + network
+	d.interval++
+	d.recent[d.interval%sampleIntervals] = local + network
 	d.update(d.isBad(local + network))
 	return network
 }
 
-// isBad reports whether a round with this latency is bad, as the package comment defines it.
+// isBad reports whether an interval with this latency is bad, as the package comment defines it.
 func (d *OutlierDetector) isBad(latency time.Duration) bool {
 	if d.slow {
 		// A member whose latency is close to the threshold would otherwise alternate between
@@ -165,7 +165,7 @@ func (d *OutlierDetector) isBad(latency time.Duration) bool {
 	return latency > max(minLatency, d.election/minLatencyDivisor) && 2*faster >= len(d.peers)
 }
 
-// update counts a bad or good round, and changes the state once there are enough of them.
+// update counts a bad or good interval, and changes the state once there are enough of them.
 func (d *OutlierDetector) update(bad bool) {
 	switch {
 	case d.slow && bad:
@@ -175,18 +175,18 @@ func (d *OutlierDetector) update(bad bool) {
 		if d.good >= d.needed {
 			d.slow = false
 			d.good = 0
-			d.recovered = d.round
+			d.recovered = d.interval
 		}
 	case !bad:
 		d.score = max(d.score-1, 0)
 	case d.score+penalty < slowScore:
 		d.score += penalty
 	default:
-		if d.round-d.recovered > relapseRounds {
+		if d.interval-d.recovered > relapseIntervals {
 			d.needed = 0
 		}
 		d.slow = true
 		d.score = 0
-		d.needed = min(max(2*d.needed, minRecoveryRounds), maxRecoveryRounds)
+		d.needed = min(max(2*d.needed, minRecoveryIntervals), maxRecoveryIntervals)
 	}
 }

@@ -13,18 +13,18 @@ import (
 
 const ms = time.Millisecond
 
-// run simulates members with the given local delay in each round, and returns the rounds in
+// run simulates members with the given local delay in each interval, and returns the intervals in
 // which each changed its state. links holds each member's share of a round trip.
-func run(rounds int, links []time.Duration, local func(member, round int) time.Duration) map[int][]int {
+func run(intervals int, links []time.Duration, local func(member, interval int) time.Duration) map[int][]int {
 	changes := map[int][]int{}
 	var all []*OutlierDetector
 	for range links {
 		all = append(all, NewOutlierDetector(time.Second))
 	}
-	for round := 1; round <= rounds; round++ {
+	for interval := 1; interval <= intervals; interval++ {
 		for i, d := range all {
 			for j, peer := range all {
-				if i != j && local(j, round) != silent {
+				if i != j && local(j, interval) != silent {
 					d.Receive(statemachine.NodeID(j), peer.Sample())
 					d.SetRoundTrip(statemachine.NodeID(j), links[i]+links[j])
 				}
@@ -32,8 +32,8 @@ func run(rounds int, links []time.Duration, local func(member, round int) time.D
 		}
 		for i, d := range all {
 			was := d.Sample().Slow
-			if d.EndRound(local(i, round)); d.Sample().Slow != was {
-				changes[i] = append(changes[i], round)
+			if d.EndInterval(local(i, interval)); d.Sample().Slow != was {
+				changes[i] = append(changes[i], interval)
 			}
 		}
 	}
@@ -48,7 +48,7 @@ func TestOutlierDetector(t *testing.T) {
 	type changes = map[int][]int
 	repeat := strings.Repeat
 	for name, c := range map[string]struct {
-		members string // a word per member and a letter per round; the last letter repeats
+		members string // a word per member and a letter per interval; the last letter repeats
 		link    time.Duration
 		want    changes
 	}{
@@ -75,8 +75,8 @@ func TestOutlierDetector(t *testing.T) {
 		members := strings.Fields(c.members)
 		links := make([]time.Duration, len(members))
 		links[0] = c.link
-		require.Equal(t, c.want, run(800, links, func(member, round int) time.Duration {
-			return delays[members[member][min(round, len(members[member]))-1]]
+		require.Equal(t, c.want, run(800, links, func(member, interval int) time.Duration {
+			return delays[members[member][min(interval, len(members[member]))-1]]
 		}), name)
 	}
 }
@@ -86,8 +86,8 @@ func TestOutlierDetector_SimilarMembersAreNeverSlow(t *testing.T) {
 	for seed := range uint64(200) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		stall, period, phases := 1+r.Int64N(int64(5*time.Second)), 1+r.IntN(6), r.Perm(7)
-		require.Empty(t, run(100, make([]time.Duration, 2+r.IntN(6)), func(member, round int) time.Duration {
-			if (round+phases[member])%period != 0 {
+		require.Empty(t, run(100, make([]time.Duration, 2+r.IntN(6)), func(member, interval int) time.Duration {
+			if (interval+phases[member])%period != 0 {
 				return ms
 			}
 			return time.Duration(stall + r.Int64N(2*stall))

@@ -11,9 +11,9 @@ import (
 // outlier. Slow never blocks.
 func (n *Node) Slow() bool { return n != nil && n.health.isSlow() }
 
-// latencyMonitor drives the node's leadership.OutlierDetector. It measures in rounds of one election
+// latencyMonitor drives the node's leadership.OutlierDetector. It measures in intervals of one election
 // timeout, in which it finds the longest log write, apply and timer delay. Only a write to the log
-// starts a round, because a slow disk looks healthy while it is idle.
+// starts an interval, because a slow disk looks healthy while it is idle.
 //
 // It is used only by pinger.run.
 type latencyMonitor struct {
@@ -23,11 +23,11 @@ type latencyMonitor struct {
 	health *health
 	writes *writeMonitor
 
-	detector   *leadership.OutlierDetector
-	measuring  bool          // a round is in progress
-	roundEnd   time.Time     // of the current or last round
-	scheduling time.Duration // the longest timer delay of the round
-	nextWrite  time.Time     // the earliest time for causeWrite
+	detector    *leadership.OutlierDetector
+	measuring   bool          // an interval is in progress
+	intervalEnd time.Time     // of the current or last interval
+	scheduling  time.Duration // the longest timer delay of the interval
+	nextWrite   time.Time     // the earliest time for causeWrite
 }
 
 // idleWriteElections is the time between the empty batches that a slow, idle node proposes to
@@ -45,7 +45,7 @@ func newLatencyMonitor(n *Node, writes *writeMonitor) *latencyMonitor {
 	}
 }
 
-// addSample adds this node's sample to a ping, during a round. At other times it may be outdated.
+// addSample adds this node's sample to a ping, during an interval. At other times it may be outdated.
 func (l *latencyMonitor) addSample(ping *PingMessage) {
 	if l.measuring {
 		sample := l.detector.Sample()
@@ -65,7 +65,7 @@ func (l *latencyMonitor) receive(from statemachine.NodeID, ping PingMessage, arr
 	}
 }
 
-// step ends and starts rounds. late is the time since it was due.
+// step ends and starts intervals. late is the time since it was due.
 func (l *latencyMonitor) step(now time.Time, late time.Duration) {
 	if !l.cfg.DetectSlow {
 		return
@@ -74,19 +74,19 @@ func (l *latencyMonitor) step(now time.Time, late time.Duration) {
 	written := l.writes.begun.Swap(false)
 	election := l.cfg.ElectionTimeout
 	switch {
-	case l.measuring && now.Before(l.roundEnd):
-		// The round continues.
+	case l.measuring && now.Before(l.intervalEnd):
+		// The interval continues.
 	case l.measuring:
-		busy := l.endRound(now)
+		busy := l.endInterval(now)
 		l.measuring = busy || written
-		// The next round is shorter by the overrun of this one. Otherwise a process that is often
-		// paused would complete fewer rounds, and the pauses would delay their own detection.
-		overrun := min(now.Sub(l.roundEnd), election/2)
-		l.roundEnd = now.Add(election - overrun)
+		// The next interval is shorter by the overrun of this one. Otherwise a process that is often
+		// paused would complete fewer intervals, and the pauses would delay their own detection.
+		overrun := min(now.Sub(l.intervalEnd), election/2)
+		l.intervalEnd = now.Add(election - overrun)
 		l.scheduling = 0
-	case written, l.health.isSlow() && len(l.groups.peers()) == 0: // without peers, endRound resets the detector
+	case written, l.health.isSlow() && len(l.groups.peers()) == 0: // without peers, endInterval resets the detector
 		l.measuring = true
-		l.roundEnd = now.Add(election)
+		l.intervalEnd = now.Add(election)
 		l.scheduling = late
 	case (l.health.isSlow() || l.detector.Undecided()) && now.After(l.nextWrite):
 		l.nextWrite = now.Add(idleWriteElections * election)
@@ -95,7 +95,7 @@ func (l *latencyMonitor) step(now time.Time, late time.Duration) {
 }
 
 // causeWrite proposes an empty batch, which every replica of the group must write and apply. A node
-// that is slow, or whose detector is undecided, needs further rounds even if the cluster is idle.
+// that is slow, or whose detector is undecided, needs further intervals even if the cluster is idle.
 func (l *latencyMonitor) causeWrite() {
 	for r := range l.groups.replicas {
 		if leader, _ := r.leader.get(); leader.Leader != 0 {
@@ -106,9 +106,9 @@ func (l *latencyMonitor) causeWrite() {
 	}
 }
 
-// endRound passes the measurements to the detector and updates health.slow. It reports whether a
+// endInterval passes the measurements to the detector and updates health.slow. It reports whether a
 // log write or an apply is still running.
-func (l *latencyMonitor) endRound(now time.Time) (busy bool) {
+func (l *latencyMonitor) endInterval(now time.Time) (busy bool) {
 	var apply time.Duration
 	write, busy := l.writes.takeLongest()
 	for r := range l.groups.replicas {
@@ -116,7 +116,7 @@ func (l *latencyMonitor) endRound(now time.Time) (busy bool) {
 		apply = max(apply, longest)
 		busy = busy || running
 	}
-	network := l.detector.EndRound(max(l.scheduling, write, apply))
+	network := l.detector.EndInterval(max(l.scheduling, write, apply))
 	if len(l.groups.peers()) == 0 {
 		l.detector = leadership.NewOutlierDetector(l.cfg.ElectionTimeout)
 	}

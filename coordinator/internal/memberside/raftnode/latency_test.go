@@ -24,7 +24,7 @@ func TestLatencyMonitor(t *testing.T) {
 		for _, p := range c.running(slow) {
 			c.network.Delay(c.address(slow.id), c.address(p.id), election/4, election/4)
 		}
-		slow.open(1) // empty batches cause all further rounds
+		slow.open(1) // empty batches cause all further intervals
 		time.Sleep(10 * election)
 		require.True(t, slow.node.Slow())
 		slow.node.StepDown(t.Context(), 1, 0, 0)
