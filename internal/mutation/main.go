@@ -5,26 +5,36 @@
 // Run it from the repository root:
 //
 //	go run ./internal/mutation              # all mutants
+//	go run ./internal/mutation ./transport  # those of one package
+//	go run ./internal/mutation ./token/...  # those of a package and the ones below it
 //	go run ./internal/mutation quota ttl    # names that contain "quota" or "ttl"
 //	go run ./internal/mutation -shard 2/3   # the second of three disjoint parts
 //	go run ./internal/mutation -list
-//	go run ./internal/mutation -with './coordinator/internal/testing/clustersim -time 30s' silence
+//	go run ./internal/mutation -with './coordinator/internal/testing/clustersim -time 30s' retire
 //
-// Mutants are defined in mutants/*.txt:
+// A mutant must break a guarantee of docs/guarantees.md, a promise of docs/security.md, a rule on
+// which one of them depends, or a checker that tests them. A bug that affects only wording,
+// metrics, logs, status, speed or efficiency gets an ordinary test and no mutant, because a mutant
+// must be edited whenever the code that it quotes changes.
+//
+// The mutants of a package are in the file mutants.txt in its directory:
 //
 //	== name
 //	breaks: G9
 //	why: the failure that a user would see
-//	file: statemachine/machine.go
+//	file: machine.go
 //	test: ./statemachine -run TestName
 //	---
 //	original text, which must occur exactly once in the file
 //	+++
 //	replacement
 //
-// The breaks field names the violated property, usually a guarantee from docs/guarantees.md. A test
-// line has one package, followed by -run, -count or the package's own flags. A mutant may have several.
-// Use -count if the bug shows only in some orders of goroutines.
+// The breaks field names the violated guarantee or rule. The file is relative to the package. The
+// original text must not include any part of a comment, so that comments can change freely.
+//
+// A test line has one package, relative to the repository root, followed by -run, -count or the
+// package's own flags. A mutant may have several. Use -count if the bug shows only in some orders
+// of goroutines.
 //
 // Each mutant gets one of these verdicts. The exit status is 1 unless all are caught.
 //
@@ -71,7 +81,7 @@ func run(filters []string) error {
 	if *parallel < 1 {
 		return errors.New("-parallel must be at least 1")
 	}
-	mutants, err := load("internal/mutation/mutants")
+	mutants, err := load()
 	if err != nil {
 		return err
 	}
@@ -79,12 +89,12 @@ func run(filters []string) error {
 		if strings.HasPrefix(f, "-") {
 			return fmt.Errorf("the flag %s must precede the names", f)
 		}
-		if !slices.ContainsFunc(mutants, func(m mutant) bool { return strings.Contains(m.name, f) }) {
+		if !slices.ContainsFunc(mutants, func(m mutant) bool { return m.matches(f) }) {
 			return fmt.Errorf("no mutant matches %q; run from the repository root and see -list", f)
 		}
 	}
 	mutants = slices.DeleteFunc(mutants, func(m mutant) bool {
-		return len(filters) > 0 && !slices.ContainsFunc(filters, func(f string) bool { return strings.Contains(m.name, f) })
+		return len(filters) > 0 && !slices.ContainsFunc(filters, m.matches)
 	})
 	mutants, err = selectShard(mutants, *shard)
 	if err != nil {

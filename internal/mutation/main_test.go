@@ -2,7 +2,10 @@ package main
 
 import (
 	"fmt"
+	"go/parser"
+	"go/token"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -13,19 +16,52 @@ import (
 )
 
 func TestMutants_ApplyToCurrentSource(t *testing.T) {
-	mutants, err := load("mutants")
+	t.Chdir("../..")
+	mutants, err := load()
 	require.NoError(t, err)
 	require.NotEmpty(t, mutants)
-	t.Chdir("../..")
 	for _, m := range mutants {
 		_, err := m.apply()
 		assert.NoError(t, err, m.name)
 	}
 }
 
+func TestMutants_QuoteNoComments(t *testing.T) {
+	t.Chdir("../..")
+	mutants, err := load()
+	require.NoError(t, err)
+	const mode = parser.ParseComments | parser.SkipObjectResolution
+	for _, m := range mutants {
+		source, err := os.ReadFile(m.file)
+		require.NoError(t, err)
+		before, _, found := strings.Cut(string(source), m.original)
+		if !found {
+			continue // TestMutants_ApplyToCurrentSource reports it
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), m.file, source, mode)
+		require.NoError(t, err)
+		start := file.FileStart + token.Pos(len(before))
+		end := start + token.Pos(len(m.original))
+		for _, comment := range file.Comments {
+			assert.False(t, comment.Pos() < end && start < comment.End(), "%s quotes a comment", m.name)
+		}
+	}
+}
+
+func TestMutant_Matches(t *testing.T) {
+	m := mutant{name: "read-not-checked", file: "token/sqlfence/guard.go"}
+	for _, filter := range []string{"read", "./token/sqlfence", "./token/sqlfence/", "./token/...", "./..."} {
+		assert.True(t, m.matches(filter), filter)
+	}
+	for _, filter := range []string{"token", "./token", "./token/sql/..."} {
+		assert.False(t, m.matches(filter), filter)
+	}
+}
+
 func TestSelectShard_PartitionsMutants(t *testing.T) {
 	const parts = 3
-	mutants, err := load("mutants")
+	t.Chdir("../..")
+	mutants, err := load()
 	require.NoError(t, err)
 	selected := map[string]int{}
 	for part := 1; part <= parts; part++ {

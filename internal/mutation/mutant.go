@@ -3,8 +3,9 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
-	"path/filepath"
+	"path"
 	"slices"
 	"strings"
 )
@@ -16,10 +17,29 @@ type mutant struct {
 	original, replacement string
 }
 
-// load parses every .txt file in dir. Text before a file's first mutant is a
-// comment.
-func load(dir string) (mutants []mutant, err error) {
-	files, err := filepath.Glob(filepath.Join(dir, "*.txt"))
+// mutantsFile is the name of the file that holds the mutants of the package in its directory.
+const mutantsFile = "mutants.txt"
+
+// findFiles returns the path of every mutantsFile below the working directory.
+func findFiles() (files []string, err error) {
+	err = fs.WalkDir(os.DirFS("."), ".", func(name string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir() && name != "." && strings.HasPrefix(entry.Name(), "."):
+			return fs.SkipDir
+		case entry.Name() == mutantsFile:
+			files = append(files, name)
+		}
+		return nil
+	})
+	return files, err
+}
+
+// load returns the mutants of all packages below the working directory. Text before a file's first
+// mutant is a comment.
+func load() (mutants []mutant, err error) {
+	files, err := findFiles()
 	if err != nil {
 		return nil, err
 	}
@@ -36,6 +56,7 @@ func load(dir string) (mutants []mutant, err error) {
 			if slices.ContainsFunc(mutants, func(other mutant) bool { return other.name == m.name }) {
 				return nil, fmt.Errorf("%s: another mutant is named %s", file, m.name)
 			}
+			m.file = path.Join(path.Dir(file), m.file)
 			mutants = append(mutants, m)
 		}
 	}
@@ -68,6 +89,18 @@ func parse(block string) (mutant, error) {
 		return m, errors.New("breaks, why, file, test, --- and +++ are required")
 	}
 	return m, nil
+}
+
+// matches reports whether filter selects m. A filter is a package such as "./token", a pattern such
+// as "./token/...", or else a part of a mutant's name.
+func (m mutant) matches(filter string) bool {
+	if !strings.HasPrefix(filter, "./") {
+		return strings.Contains(m.name, filter)
+	}
+	if prefix, ok := strings.CutSuffix(filter, "..."); ok {
+		return strings.HasPrefix("./"+m.file, prefix)
+	}
+	return path.Dir(m.file) == path.Clean(filter)
 }
 
 // apply returns the mutated contents of m.file.
