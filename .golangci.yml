@@ -9,9 +9,20 @@ issues:
 
 linters:
   default: none
-  enable: [depguard, forbidigo, govet, ineffassign, misspell, revive, staticcheck, unused]
+  enable: [depguard, forbidigo, govet, ineffassign, lll, misspell, revive, staticcheck, unused]
+
+  # The limit on the length of lines applies only to the prose of comments.
+  exclusions:
+    rules:
+      - {linters: [lll], source: '^\s*([^/\s]|/[^/])'} # code
+      - {linters: [lll], source: '^\s*//\t'} # a preformatted block
+      - {linters: [lll], path: example_test\.go, source: 'token: stale: '} # the output of an example
 
   settings:
+    lll:
+      line-length: 100
+      tab-width: 4
+
     misspell:
       locale: US
 

@@ -87,7 +87,8 @@ func (r *run) planComparisons(systems []driver.Driver) []comparison {
 	return comparisons
 }
 
-// previousFamilies are the workloads that an earlier build runs. The others also use this build's clients.
+// previousFamilies are the workloads that an earlier build runs. The others also use this build's
+// clients.
 var previousFamilies = []string{"own", "one", "many", "hold", "tls", "async", "holder", "leader", "frozen", "bandwidth", "delay", "idle"}
 
 // planMeasurements returns a measurement of w for each system and baseline that runs it.

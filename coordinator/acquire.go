@@ -56,14 +56,14 @@ func (c *Coordinator) Acquire(ctx context.Context, key string, opts ...AcquireOp
 // TryAcquire is like Acquire but does not queue. If the key has a conflicting holder
 // or an earlier waiter, it returns [ErrLocked].
 //
-// TryAcquire blocks until the group responds. It returns [ErrUnavailable] if
-// there is no response within 3 election timeouts (at least 1 second). If an AcquireAll or
-// TryAcquireAll has just taken the key, it waits up to one election timeout to see if that keeps it.
+// TryAcquire blocks until the group responds. It returns [ErrUnavailable] if there is no response
+// within 3 election timeouts (at least 1 second). If an AcquireAll or TryAcquireAll has just taken
+// the key, it waits up to one election timeout to see if that keeps it.
 //
-// The response timeout does not include the setup that a first call needs: resolving names, connecting, and
-// opening a session. If the cluster is down, a new process therefore waits until its first attempt
-// to connect has failed, which takes one DNS lookup and up to about 5 seconds, and then for the
-// timeout. Use ctx to limit the whole call.
+// The response timeout does not include the setup that a first call needs: resolving names,
+// connecting, and opening a session. If the cluster is down, a new process therefore waits until
+// its first attempt to connect has failed, which takes one DNS lookup and up to about 5 seconds,
+// and then for the timeout. Use ctx to limit the whole call.
 func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...AcquireOption) (*Lease, error) {
 	return newLease(c.acquire(ctx, "TryAcquire", []string{key}, true, opts))
 }
@@ -71,11 +71,11 @@ func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...Acquir
 // AcquireAll is like Acquire but locks all of keys or none of them. It ignores
 // duplicates and accepts up to Limits.MaxKeys keys.
 //
-// AcquireAll asks all groups at once, so free keys cost about as much time as one Acquire. If
-// a group cannot grant its keys, AcquireAll keeps those of the lower-numbered groups, releases
-// those of the higher ones, and queues. It thus waits only in ascending group order, whatever the
-// order of keys, and callers that hold no other locks cannot deadlock. Keys released that way
-// leave no minimum hold or lock-delay. Inspect can see them for a moment, and TryAcquire waits for them.
+// AcquireAll asks all groups at once, so free keys cost about as much time as one Acquire. If a
+// group cannot grant its keys, AcquireAll keeps those of the lower-numbered groups, releases those
+// of the higher ones, and queues. It thus waits only in ascending group order, whatever the order
+// of keys, and callers that hold no other locks cannot deadlock. Keys released that way leave no
+// minimum hold or lock-delay. Inspect can see them for a moment, and TryAcquire waits for them.
 //
 // Each group grants its keys atomically. While AcquireAll is queued in a group, later requests for
 // any of its keys in that group queue behind it, even if the key is free.
@@ -109,14 +109,16 @@ func (c *Coordinator) TryAcquireAll(ctx context.Context, keys []string, opts ...
 // Do waits for the release as [Lease.Release] does, but does not report an
 // unconfirmed release as an error.
 //
-// If fn takes other locks, its error can also match [ErrLocked] or [ErrUnavailable]. Before you skip or
-// repeat the work, check the Outcome of that [*Error], which is [OutcomeApplied] if fn was called.
+// If fn takes other locks, its error can also match [ErrLocked] or [ErrUnavailable]. Before you
+// skip or repeat the work, check the Outcome of that [*Error], which is [OutcomeApplied] if fn was
+// called.
 func (c *Coordinator) Do(ctx context.Context, key string, fn func(context.Context, *Lease) error, opts ...AcquireOption) error {
 	_, err := c.do(ctx, "Do", []string{key}, false, opts, withLease(fn))
 	return err
 }
 
-// TryDo is like Do, but calls fn only if it gets key without queuing. ran reports whether it called fn:
+// TryDo is like Do, but calls fn only if it gets key without queuing. ran reports whether it called
+// fn:
 //
 //	ran    err      meaning
 //	true   nil      fn succeeded
@@ -124,8 +126,9 @@ func (c *Coordinator) Do(ctx context.Context, key string, fn func(context.Contex
 //	false  nil      the key has a conflicting holder or an earlier waiter
 //	false  non-nil  the try failed for another reason, such as [ErrUnavailable]
 //
-// Before it calls fn, it blocks and times out like [Coordinator.TryAcquire]. For a scheduled job, add
-// [WithMinHold]. Otherwise a process that is slightly late finds the key free, and repeats the job.
+// Before it calls fn, it blocks and times out like [Coordinator.TryAcquire]. For a scheduled job,
+// add [WithMinHold]. Otherwise a process that is slightly late finds the key free, and repeats the
+// job.
 func (c *Coordinator) TryDo(ctx context.Context, key string, fn func(context.Context, *Lease) error, opts ...AcquireOption) (ran bool, err error) {
 	return c.do(ctx, "TryDo", []string{key}, true, opts, withLease(fn))
 }
@@ -196,7 +199,8 @@ func (s *leaseState) run(ctx context.Context, op string, fn doFunc) (err error) 
 		lost := end != nil && !errors.Is(end, ErrReleased)
 		switch {
 		case lost && ctx.Err() == nil && isCancellation(bound, err):
-			// Only the loss has canceled fn. The caller would take context.Canceled for its own shutdown.
+			// Only the loss has canceled fn. The caller would take context.Canceled for its own
+			// shutdown.
 			err = s.error(op, OutcomeApplied, fmt.Errorf("%w; the function returned: %v", end, err))
 		case lost:
 			err = errors.Join(s.error(op, OutcomeApplied, end), err)
@@ -253,9 +257,9 @@ func (c *Coordinator) acquireRequest(ctx context.Context, r *request) (s *leaseS
 			s, err = c.acquireWithoutID(ctx, r)
 		}
 		superseded := err != nil && r.view.superseded.Load() && !errors.Is(err, ErrRevoked)
-		// A request that a recovery has failed is repeated below, so its error normally stays hidden. But
-		// the recovery also ends the caller's outer lease, which cancels ctx. The call then ends only because
-		// of that cancellation, and must not report an outage.
+		// A request that a recovery has failed is repeated below, so its error normally stays
+		// hidden. But the recovery also ends the caller's outer lease, which cancels ctx. The call
+		// then ends only because of that cancellation, and must not report an outage.
 		var failed *Error
 		if superseded && errors.Is(contextError(ctx), context.Canceled) && errors.As(err, &failed) {
 			return nil, r.error(failed.Outcome, contextError(ctx))
@@ -403,8 +407,9 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 	return callResult{}
 }
 
-// acquire obtains one part of s. holding lists the leases of the caller. cl is the call that a multicall
-// has made for the part, or nil. If that call did not queue and was rejected, acquire sends req.
+// acquire obtains one part of s. holding lists the leases of the caller. cl is the call that a
+// multicall has made for the part, or nil. If that call did not queue and was rejected, acquire
+// sends req.
 //
 // A request that does not queue is repeated if the holder may not really be using the key; see
 // tentativeWait.
@@ -449,8 +454,8 @@ const tentativeBackoff = time.Millisecond
 // all parts before it, and confirms it. A repeats its request while the holder is tentative, and
 // gets b once B has withdrawn it. B does either within deadlock.EarlyLimit, unless it has crashed.
 //
-// The same applies to AcquireAll. Suppose that it gets b, finds a locked and withdraws b. A scheduled
-// job that tried b in between would skip its tick, although no caller ever received b.
+// The same applies to AcquireAll. Suppose that it gets b, finds a locked and withdraws b. A
+// scheduled job that tried b in between would skip its tick, although no caller ever received b.
 type tentativeWait struct {
 	backoff  wait.Backoff
 	giveUpAt clock.Instant // never until the first wait
@@ -472,8 +477,8 @@ func (t *tentativeWait) wait(ctx context.Context, g *group) bool {
 
 // anyTentative reports whether one of the holders in a rejection may still be withdrawn.
 //
-// The others do not show that the request would fail anyway. A rejection lists a holder for each key
-// in use, even a reader of a key that the request could share.
+// The others do not show that the request would fail anyway. A rejection lists a holder for each
+// key in use, even a reader of a key that the request could share.
 func anyTentative(holders []statemachine.Holder) bool {
 	return slices.ContainsFunc(holders, func(h statemachine.Holder) bool { return h.Tentative })
 }

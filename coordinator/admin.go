@@ -67,7 +67,8 @@ func (a adminCalls) RaiseTokens(ctx context.Context, op string, r protocol.Token
 func (v *clusterView) admin(ctx context.Context, op, key string, r protocol.AdminRequest) error {
 	call := v.read
 	if r.Detached != nil && r.Detached.Op == protocol.DetachedCreate {
-		// Shutdown waits for holders to finish, which they may do with Detach. ctx ends with the lease.
+		// Shutdown waits for holders to finish, which they may do with Detach. ctx ends with the
+		// lease.
 		call = v.call
 	}
 	var result protocol.AdminResult
@@ -139,7 +140,8 @@ func (a adminCalls) WaitReconciled(ctx context.Context, op string, describe func
 			}
 			return err
 		}
-		// Each poll is a read of its own, because one long read would count as an outage at the deadline.
+		// Each poll is a read of its own, because one long read would count as an outage at the
+		// deadline.
 		err := v.read(ctx, poll)
 		for err == nil && len(last.Pending) > 0 {
 			if wait.Sleep(ctx, a.c.pollInterval()) {
@@ -204,7 +206,8 @@ func (v *clusterView) readUsage(ctx context.Context) (usage protocol.Usage, err 
 	}
 	usage.Groups = slices.Concat(byGroup...)
 
-	// A member that is down must not make the call fail, so it gets only a part of the caller's time.
+	// A member that is down must not make the call fail, so it gets only a part of the caller's
+	// time.
 	timeout := protocol.ResponseTimeout(v.c.electionTimeout())
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(deadline)/2)

@@ -16,8 +16,8 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// NodeID identifies a member or spare. A process draws it at random, from 1 to 2³²−1, when it first uses
-// its data directory. admin.Cluster.Label returns the name that belongs to it.
+// NodeID identifies a member or spare. A process draws it at random, from 1 to 2³²−1, when it first
+// uses its data directory. admin.Cluster.Label returns the name that belongs to it.
 type NodeID uint64
 
 // DefaultTTL is the default for ClientConfig.TTL and member.Config.TTL.
@@ -58,10 +58,10 @@ type ClientConfig struct {
 	// spaces. The default is the host name.
 	Instance string
 
-	// TTL, Limits, Logger and Observers are the same as in member.Config. TTL must be from
-	// 4 × the members' ElectionTimeout to their MaxTTL. Connect does not know those values, so it may
-	// accept a TTL that makes acquires and Started fail with ErrInvalid. If TTL is zero and the client's policy
-	// allows less than DefaultTTL, the default is the policy's limit.
+	// TTL, Limits, Logger and Observers are the same as in member.Config. TTL must be from 4 × the
+	// members' ElectionTimeout to their MaxTTL. Connect does not know those values, so it may
+	// accept a TTL that makes acquires and Started fail with ErrInvalid. If TTL is zero and the
+	// client's policy allows less than DefaultTTL, the default is the policy's limit.
 	TTL       time.Duration
 	Limits    Limits
 	Logger    *slog.Logger

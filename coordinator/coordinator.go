@@ -55,7 +55,8 @@ type Coordinator struct {
 	configuredMaxTTL   time.Duration // member.Config.MaxTTL, or 0 on a client
 	usesDefaultTTL     bool          // ClientConfig.TTL was zero
 	development        bool          // member.Config.Development
-	// defaultSecret is the default of WithSecret. It is fixed, so that a repeated Detach has the same handle.
+	// defaultSecret is the default of WithSecret. It is fixed, so that a repeated Detach has the
+	// same handle.
 	defaultSecret string
 
 	// accepting is canceled when the coordinator stops accepting requests. Held
@@ -122,8 +123,8 @@ func (c *Coordinator) closeEndpoint() {
 	}
 }
 
-// start starts the host, if any, and the router, which creates the groups once it knows the cluster. If
-// start fails, it closes host, with the same time limit as Close.
+// start starts the host, if any, and the router, which creates the groups once it knows the
+// cluster. If start fails, it closes host, with the same time limit as Close.
 func (c *Coordinator) start(host protocol.Host, seeds []string) error {
 	c.host = host
 	c.seeds = seeds
@@ -275,17 +276,19 @@ func (c *Coordinator) disconnect() {
 // the groups to confirm the releases. It then stops the coordinator as Close does, which takes at
 // most member.Config.MaxCloseDuration.
 //
-// A member with member.Config.Seeds also hands over: it keeps voting until a spare has replaced it. If there
-// is no spare, it waits for one only on ephemeral storage, while another voter of its groups is down or stopping,
-// unless all are stopping. The wait ends with ctx. If ctx has no deadline, it ends at the latest a minute after the
-// last lease was released. Shutdown then logs a warning. To take locks during the handover, use [Coordinator.Run].
+// A member with member.Config.Seeds also hands over: it keeps voting until a spare has replaced it.
+// If there is no spare, it waits for one only on ephemeral storage, while another voter of its
+// groups is down or stopping, unless all are stopping. The wait ends with ctx. If ctx has no
+// deadline, it ends at the latest a minute after the last lease was released. Shutdown then logs a
+// warning. To take locks during the handover, use [Coordinator.Run].
 //
-// If ctx is done while a lease is held, Shutdown stops the coordinator anyway, and the error wraps the context's
-// error. Leases that are still held are lost, with [ErrClosed] as the cause. Their holders may
-// still be working, so their keys stay locked until their TTL passes, as after a crash.
+// If ctx is done while a lease is held, Shutdown stops the coordinator anyway, and the error wraps
+// the context's error. Leases that are still held are lost, with [ErrClosed] as the cause. Their
+// holders may still be working, so their keys stay locked until their TTL passes, as after a crash.
 //
 // There is no need to call Close after Shutdown has returned, and doing so has no effect. A Close
-// during Shutdown applies its own, shorter limit, and Shutdown does not report the leases that it ends.
+// during Shutdown applies its own, shorter limit, and Shutdown does not report the leases that it
+// ends.
 func (c *Coordinator) Shutdown(ctx context.Context) error {
 	if err := c.drain(ctx); err != nil {
 		return errors.Join(err, c.close(leaveGroups))
@@ -302,7 +305,8 @@ func (c *Coordinator) Shutdown(ctx context.Context) error {
 // defaultHandoverWait limits the wait for a member's replacement if the caller has set no limit.
 const defaultHandoverWait = time.Minute
 
-// beginHandover tells the cluster and the readiness probe that this process is stopping. It does not block.
+// beginHandover tells the cluster and the readiness probe that this process is stopping. It does
+// not block.
 func (c *Coordinator) beginHandover() {
 	c.stopping.Store(true)
 	if c.host != nil {

@@ -21,8 +21,8 @@ type DeadlockError struct {
 	Cycle []DeadlockWait
 }
 
-// DeadlockWait is one waiting request in a cycle. If the client's policy does not allow it to read the
-// key, Key and Process are zero.
+// DeadlockWait is one waiting request in a cycle. If the client's policy does not allow it to read
+// the key, Key and Process are zero.
 type DeadlockWait struct {
 	Process Process
 	Key     string

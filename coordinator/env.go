@@ -52,8 +52,8 @@ func (o opener) ReadClient(ctx context.Context, env *setting.Env) ClientConfig {
 	return cfg
 }
 
-// certifiedCluster returns the cluster name in a client's certificate. If there is none, it leaves a
-// problem in env that says why.
+// certifiedCluster returns the cluster name in a client's certificate. If there is none, it leaves
+// a problem in env that says why.
 func certifiedCluster(ctx context.Context, env *setting.Env, tls transport.TLS) string {
 	switch {
 	case tls == transport.Insecure:

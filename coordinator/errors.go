@@ -40,8 +40,9 @@ var (
 	// ErrUnavailable marks a temporary failure, such as a loss of quorum. The error
 	// also wraps the cause. The call may be retried.
 	//
-	// A canceled call never matches it. A call that reaches its deadline does only if the cluster is at
-	// fault: it is known to be unreachable, or has not responded for one election timeout, as in an overload.
+	// A canceled call never matches it. A call that reaches its deadline does only if the cluster
+	// is at fault: it is known to be unreachable, or has not responded for one election timeout, as
+	// in an overload.
 	ErrUnavailable = errors.New("unavailable")
 
 	// ErrWouldDeadlock means that the call would wait forever for a lease that its own
@@ -53,9 +54,10 @@ var (
 	// one of its calls fails. Detection requires every nested acquire in the cycle to use a
 	// context from Do, Lease.Context or Lease.Bind.
 	//
-	// A context that derives from a lease through context.WithoutCancel is for work that outlives the
-	// lease. A call with such a context waits for its turn, so the holder must not wait for that call.
-	// A wrapper that does not embed its parent context can hide WithoutCancel, so call WithoutCancel last.
+	// A context that derives from a lease through context.WithoutCancel is for work that outlives
+	// the lease. A call with such a context waits for its turn, so the holder must not wait for
+	// that call. A wrapper that does not embed its parent context can hide WithoutCancel, so call
+	// WithoutCancel last.
 	ErrWouldDeadlock = errors.New("deadlock")
 
 	// ErrModeMismatch means that a key was used both as a semaphore and as a lock.
@@ -93,22 +95,23 @@ var (
 	// ErrClusterChanged means that the cluster was recovered or bootstrapped again.
 	//
 	// A process moves to a cluster of a later generation as soon as it finds that one has a quorum.
-	// Its leases are lost with this cause, and waiting acquires start again there. A client moves to
-	// any other cluster of its name once its leases have ended, and that cluster has answered with a
-	// quorum for ClientConfig.TTL while its own has not.
-	// Until then, calls time out with this error and ErrUnavailable.
+	// Its leases are lost with this cause, and waiting acquires start again there. A client moves
+	// to any other cluster of its name once its leases have ended, and that cluster has answered
+	// with a quorum for ClientConfig.TTL while its own has not. Until then, calls time out with
+	// this error and ErrUnavailable.
 	//
 	// The error is fatal to a client that finds committed log entries missing. A member that
 	// finds them missing loses its leases with this cause, and continues.
 	ErrClusterChanged = protocol.ErrClusterChanged
 
 	// ErrNotMember means that the cluster has no member with the given ID or name. In
-	// Status.Member.Err, it means that this node has not found a cluster, or that its store must be replaced.
+	// Status.Member.Err, it means that this node has not found a cluster, or that its store must be
+	// replaced.
 	ErrNotMember error = catalog.ErrNotMember
 
 	// ErrPermissionDenied means that the call needs an admin certificate, that the client's policy
-	// does not allow it, or that its tenant is denied; see member.Config.PolicyFile. It also means that a [Handle]
-	// has the wrong secret. The text says which.
+	// does not allow it, or that its tenant is denied; see member.Config.PolicyFile. It also means
+	// that a [Handle] has the wrong secret. The text says which.
 	ErrPermissionDenied error = catalog.ErrPermissionDenied
 )
 
@@ -165,8 +168,8 @@ func (e *Error) Unwrap() error { return e.Err }
 
 // LockedError provides the details of [ErrLocked].
 type LockedError struct {
-	// Holders lists the oldest lease on each key, which may have ended; see Holder.Delay. It
-	// is empty if the keys are free but reserved by an earlier waiter. For a semaphore, it lists the
+	// Holders lists the oldest lease on each key, which may have ended; see Holder.Delay. It is
+	// empty if the keys are free but reserved by an earlier waiter. For a semaphore, it lists the
 	// newest lease instead if a call for several keys may still withdraw that.
 	//
 	// After a wait, it may date from the start of the wait. It may be empty if the call was behind
@@ -235,12 +238,14 @@ func (c *Coordinator) peerRejectedError(r *netstream.RejectedError) error {
 	return e
 }
 
-// interrupted returns the error of a call whose context ended before the cluster responded. cause wraps the
-// result of contextError. waited is how long the call had waited for that response, or 0 if unknown.
+// interrupted returns the error of a call whose context ended before the cluster responded. cause
+// wraps the result of contextError. waited is how long the call had waited for that response, or 0
+// if unknown.
 //
-// Suppose that an HTTP handler takes a lock, and that its client disconnects, or its deadline passes,
-// during the millisecond that the commit takes. If that were ErrUnavailable, a busy service would count
-// outages all day on a healthy cluster. So ErrUnavailable needs evidence that the cluster is at fault.
+// Suppose that an HTTP handler takes a lock, and that its client disconnects, or its deadline
+// passes, during the millisecond that the commit takes. If that were ErrUnavailable, a busy service
+// would count outages all day on a healthy cluster. So ErrUnavailable needs evidence that the
+// cluster is at fault.
 func (v *clusterView) interrupted(cause error, waited time.Duration) error {
 	outage := waited >= v.c.electionTimeout() || v.failing()
 	timedOutInOutage := errors.Is(cause, context.DeadlineExceeded) && outage
@@ -258,8 +263,8 @@ func (v *clusterView) failing() bool {
 	return v.c.recovering() || slices.ContainsFunc(v.groups, (*group).failing)
 }
 
-// failing is like clusterView.failing for one group. A route is also not ready before its first check, which
-// says nothing about the group.
+// failing is like clusterView.failing for one group. A route is also not ready before its first
+// check, which says nothing about the group.
 func (g *group) failing() bool {
 	justOpened := g.c.now().Sub(g.c.opened) < g.c.electionTimeout()
 	unchecked := justOpened || !g.route.Active() || g.route.Connecting()
@@ -333,8 +338,8 @@ func appendPeerErrors(err error, peers []protocol.Peer) error {
 	return err
 }
 
-// formatPeers returns text such as "host-b" or "a:7400, b:7400, c:7400 (+4 more)". It gives the address of
-// a peer whose name is unknown.
+// formatPeers returns text such as "host-b" or "a:7400, b:7400, c:7400 (+4 more)". It gives the
+// address of a peer whose name is unknown.
 func formatPeers(peers []protocol.Peer) string {
 	const limit = 3
 	var names []string

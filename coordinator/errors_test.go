@@ -50,7 +50,8 @@ func TestRejectionError(t *testing.T) {
 	}
 }
 
-// ResultOverQuota fires an alert, so a caller must not get it by taking more locks than one process can hold.
+// ResultOverQuota fires an alert, so a caller must not get it by taking more locks than one process
+// can hold.
 func TestRejectionError_FixedLimitIsNoQuota(t *testing.T) {
 	err := rejectionError(session.Rejected{Reason: statemachine.RejectedSessionFull})
 	require.Equal(t, ResultNodeFull, resultOf(err))

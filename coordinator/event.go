@@ -26,8 +26,8 @@ type Observer interface {
 type StatusObserver interface {
 	Observer
 
-	// Attach receives the Coordinator just before Open or Connect returns it, on the goroutine of that
-	// call. Events may arrive earlier. If the configuration is used again, so is Attach.
+	// Attach receives the Coordinator just before Open or Connect returns it, on the goroutine of
+	// that call. Events may arrive earlier. If the configuration is used again, so is Attach.
 	Attach(*Coordinator)
 }
 
@@ -161,10 +161,12 @@ type LeaderEvent struct {
 	At     time.Time
 	Group  int
 	Leader NodeID // 0 if unknown
-	// LeaderName is the member.Config.Name of Leader, as in admin.Cluster.Label. It is empty if Leader is 0.
+	// LeaderName is the member.Config.Name of Leader, as in admin.Cluster.Label. It is empty if
+	// Leader is 0.
 	LeaderName string
 	Term       uint64
-	// ClusterID is the cluster that Term belongs to. A recovery starts a new one, whose terms begin again.
+	// ClusterID is the cluster that Term belongs to. A recovery starts a new one, whose terms begin
+	// again.
 	ClusterID ClusterID
 }
 

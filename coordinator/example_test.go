@@ -346,8 +346,8 @@ func ExampleCoordinator_LookupRequest() {
 	// false
 }
 
-// This example stops gracefully on SIGTERM. The signal starts the handover to a spare, and the job in
-// progress finishes with its lease.
+// This example stops gracefully on SIGTERM. The signal starts the handover to a spare, and the job
+// in progress finishes with its lease.
 func ExampleCoordinator_Run() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
@@ -450,7 +450,8 @@ func exportEveryMinute(ctx context.Context, c *coordinator.Coordinator) error {
 // passes the lease's token with every write.
 func export(context.Context, *coordinator.Lease) error { return nil }
 
-// This example chooses the observers one by one. Package observe installs the first three in one call.
+// This example chooses the observers one by one. Package observe installs the first three in one
+// call.
 func ExampleObserver() {
 	ctx, mux := context.Background(), http.NewServeMux()
 	cfg := member.Config{Dir: "locks", Size: 1}
@@ -839,7 +840,8 @@ func ExampleWithEndDelay() {
 	}
 }
 
-// An HTTP guard can ask the cluster whether a token is real, before it lets the token raise a fence.
+// An HTTP guard can ask the cluster whether a token is real, before it lets the token raise a
+// fence.
 func ExampleCoordinator_Inspect_verifyToken() {
 	var locks *coordinator.Coordinator // from member.Open or Connect
 

@@ -30,8 +30,8 @@ type group struct {
 	id      statemachine.GroupID
 	route   *router.Route
 	cluster ClusterID
-	// inputs never blocks, so the apply loop may add to it. Its length is bounded indirectly, by the
-	// open calls and the unprocessed log entries.
+	// inputs never blocks, so the apply loop may add to it. Its length is bounded indirectly, by
+	// the open calls and the unprocessed log entries.
 	inputs        *wait.Queue[input]
 	stop          chan struct{} // closed by clusterView.close
 	stopped       chan struct{} // closed when run returns
@@ -45,7 +45,8 @@ type group struct {
 	backlogSource  atomic.Uint64 // see session.Session.BacklogSource
 	sessionID      atomic.Uint64
 	watchdog       wait.Watchdog
-	// lastSetFailed is set if the latest request for several groups to reach this one failed here. See multicallSize.
+	// lastSetFailed is set if the latest request for several groups to reach this one failed here.
+	// See multicallSize.
 	lastSetFailed atomic.Bool
 
 	// Only the group goroutine uses the remaining fields.
@@ -200,9 +201,9 @@ func (g *group) run() {
 			g.step((*session.Session).Flush, now)
 		}
 		g.forwardCreditRequest(now)
-		// A queued request counts as waiting, although it has no proposal in flight. Suppose that its
-		// member freezes, and another leader grants it the key. This process would notice only at its
-		// next renewal, and all later waiters for the key would be delayed as long.
+		// A queued request counts as waiting, although it has no proposal in flight. Suppose that
+		// its member freezes, and another leader grants it the key. This process would notice only
+		// at its next renewal, and all later waiters for the key would be delayed as long.
 		g.route.SetWaiting(len(g.calls) > 0, g.session.Proposing())
 		if now >= g.persistentAt {
 			g.persistentAt = never
@@ -225,9 +226,11 @@ func (g *group) run() {
 	}
 }
 
-// forwardCreditRequest publishes the session's state of flow control, and passes on its request for credit.
+// forwardCreditRequest publishes the session's state of flow control, and passes on its request for
+// credit.
 //
-// That request waits while another group has a backlog of calls whose first parts this one has granted:
+// That request waits while another group has a backlog of calls whose first parts this one has
+// granted:
 //
 //  1. Callers overload groups 1 and 2 with AcquireAll. Group 1 happens to get more of the disk.
 //  2. It grants more first parts than group 2 can complete, and their callers give up.

@@ -21,11 +21,12 @@ const stallThreshold = 2 * DefaultTTL
 // cluster does not need yet. It keeps a broken disk from causing a crash loop.
 const minUptime = 10 * time.Minute
 
-// Live returns an error if the process should be restarted. It does not block. It fails in three cases:
+// Live returns an error if the process should be restarted. It does not block. It fails in three
+// cases:
 //   - The coordinator has stopped after a fatal error. The error then wraps Status.Err.
 //   - A group's apply loop or renewal loop has been stalled for 30 seconds.
-//   - The member's storage has failed, and the process either cannot reach a quorum of some group, or has
-//     run for 10 minutes and holds no lease. The error then wraps Status.Member.StorageErr.
+//   - The member's storage has failed, and the process either cannot reach a quorum of some group,
+//     or has run for 10 minutes and holds no lease. The error then wraps Status.Member.StorageErr.
 //
 // Live does not fail only because the process lacks a quorum, is installing a snapshot,
 // is handing over or is closed.
@@ -54,10 +55,11 @@ func (c *Coordinator) Live() error {
 	return nil
 }
 
-// checkStorage returns an error if the member's storage has failed, and it is time for the restart that
-// makes the replicas run again. Without that restart:
+// checkStorage returns an error if the member's storage has failed, and it is time for the restart
+// that makes the replicas run again. Without that restart:
 //
-//  1. Member A gets an I/O error for a second. It stops its replicas, and continues through B and C.
+//  1. Member A gets an I/O error for a second. It stops its replicas, and continues through B and
+//     C.
 //  2. Days later, B does the same.
 //  3. All three disks work, but the cluster has no quorum until a person acts.
 func (c *Coordinator) checkStorage() error {
@@ -113,8 +115,8 @@ func (c *Coordinator) Ready() error {
 
 func (c *Coordinator) checkReady() error { return c.readiness(c.unavailable) }
 
-// readiness returns why the process is not ready, or nil. It passes the causes that the state of the
-// peers may account for through explain.
+// readiness returns why the process is not ready, or nil. It passes the causes that the state of
+// the peers may account for through explain.
 func (c *Coordinator) readiness(explain func(cause error) error) error {
 	if err := c.closedErr(); err != nil {
 		return err
@@ -179,10 +181,10 @@ func (c *Coordinator) noRouteError(g *group, peers []protocol.Peer) error {
 // because the member takes locks through the others meanwhile. Ready can therefore still
 // fail after WaitReady has returned.
 //
-// If the deadline of ctx passes in an outage, the error wraps [ErrUnavailable] and names any members that
-// are unreachable or rejected the handshake. WaitReady fails without waiting for ctx
-// if the members are low on disk space, after a fatal error, or if the seeds have
-// rejected this client.
+// If the deadline of ctx passes in an outage, the error wraps [ErrUnavailable] and names any
+// members that are unreachable or rejected the handshake. WaitReady fails without waiting for ctx
+// if the members are low on disk space, after a fatal error, or if the seeds have rejected this
+// client.
 func (c *Coordinator) WaitReady(ctx context.Context) error {
 	if err := checkContext(ctx, "WaitReady"); err != nil {
 		return err

@@ -137,11 +137,13 @@ type KeyInfo struct {
 	Key   string
 	Group int // from 1 to member.Config.Groups
 
-	// Holder is the first element of Holders, or nil if there is none. The key may still be locked then; see Delayed.
+	// Holder is the first element of Holders, or nil if there is none. The key may still be locked
+	// then; see Delayed.
 	Holder *Holder
 	// Holders lists the current leases in token order. An exclusive lock has at most one.
 	Holders []Holder
-	// Delayed lists the detached locks, and the ended leases whose minimum hold or lock-delay has not elapsed.
+	// Delayed lists the detached locks, and the ended leases whose minimum hold or lock-delay has
+	// not elapsed.
 	Delayed []Holder
 	// Unlisted is the number of leases omitted from Holders and Delayed, which together
 	// list the oldest 4,096. List reports only the oldest 32, and Holder.
@@ -263,9 +265,9 @@ func (c *Coordinator) Inspect(ctx context.Context, key string, opts ...ReadOptio
 // Watch, to decide whether this process may act.
 //
 // Unless the loop breaks, Watch ends by yielding one error. It wraps the context's error,
-// [ErrClosed], [ErrInvalid], or [ErrQueueFull] if the Coordinator already has 4,096 watches, or if a
-// client's tenant has its share of member.ClientLimits.MaxWatches. It wraps [ErrPermissionDenied] if
-// the client's policy does not allow it to read the key, or no longer does. It wraps
+// [ErrClosed], [ErrInvalid], or [ErrQueueFull] if the Coordinator already has 4,096 watches, or if
+// a client's tenant has its share of member.ClientLimits.MaxWatches. It wraps [ErrPermissionDenied]
+// if the client's policy does not allow it to read the key, or no longer does. It wraps
 // [ErrPeerRejected] if the seeds reject a client's first connection; see [Connect].
 func (c *Coordinator) Watch(ctx context.Context, key string) iter.Seq2[KeyInfo, error] {
 	return func(yield func(KeyInfo, error) bool) {

@@ -76,8 +76,8 @@ func (l *Lease) Token() token.Token {
 	return tok
 }
 
-// Writes returns the key and the token, as one [token.Write], or [token.ErrInvalid] if the lease is shared or of a
-// semaphore. It implements [token.Lease], so that a guard can take the lease itself.
+// Writes returns the key and the token, as one [token.Write], or [token.ErrInvalid] if the lease is
+// shared or of a semaphore. It implements [token.Lease], so that a guard can take the lease itself.
 func (l *Lease) Writes() ([]token.Write, error) {
 	if l == nil {
 		return nil, errNilLease
@@ -185,8 +185,9 @@ func (l *Lease) Release(ctx context.Context) error {
 	return l.s.release(ctx)
 }
 
-// MarkInterrupted makes a later Release apply the lease's lock-delay, as a panic in Do does. Call it if the work
-// was aborted, so that its requests may still be on their way; see [WithLockDelay]. After Release it has no effect.
+// MarkInterrupted makes a later Release apply the lease's lock-delay, as a panic in Do does. Call
+// it if the work was aborted, so that its requests may still be on their way; see [WithLockDelay].
+// After Release it has no effect.
 func (l *Lease) MarkInterrupted() { l.s.markInterrupted() }
 
 // ReleaseAsync is like Release but does not wait for the commit.

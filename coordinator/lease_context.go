@@ -13,12 +13,13 @@ type leaseContext struct {
 	context.Context
 	cancel context.CancelCauseFunc
 	parent context.Context
-	// caller is where the search for the holder's outer leases continues. For Bind it is parent, and for
-	// Lease.Context it is the context of the acquire:
+	// caller is where the search for the holder's outer leases continues. For Bind it is parent,
+	// and for Lease.Context it is the context of the acquire:
 	//
 	//  1. The holder of lease A acquires lease B with A.Context().
 	//  2. It asks for A's key again with B.Context(), which is a deadlock.
-	//  3. The parent of B.Context() comes from WithoutCancel, so enclosingLease would not find A through it.
+	//  3. The parent of B.Context() comes from WithoutCancel, so enclosingLease would not find A
+	//     through it.
 	caller context.Context
 	lease  *leaseState
 }
@@ -48,9 +49,9 @@ func (c *leaseContext) Value(key any) any {
 
 // enclosingLease returns the innermost leaseContext whose end cancels ctx, or nil.
 //
-// Suppose that the function of Do starts a goroutine with context.WithoutCancel(ctx), and does not wait for
-// it. The goroutine's context still has the lease among its values. If that counted, its request for the same
-// key would fail as a deadlock, although Do is about to release the key.
+// Suppose that the function of Do starts a goroutine with context.WithoutCancel(ctx), and does not
+// wait for it. The goroutine's context still has the lease among its values. If that counted, its
+// request for the same key would fail as a deadlock, although Do is about to release the key.
 func enclosingLease(ctx context.Context) *leaseContext {
 	c, _ := ctx.Value(leaseContextKey{}).(*leaseContext)
 	if c == nil || outlivesLease(ctx) {
@@ -59,13 +60,15 @@ func enclosingLease(ctx context.Context) *leaseContext {
 	return c
 }
 
-// maxContextDepth ends the search of outlivesLease in an application's context that refers to itself.
+// maxContextDepth ends the search of outlivesLease in an application's context that refers to
+// itself.
 const maxContextDepth = 1000
 
-// outlivesLease reports whether a context that is never canceled lies between ctx and its innermost leaseContext.
+// outlivesLease reports whether a context that is never canceled lies between ctx and its innermost
+// leaseContext.
 //
-// It is not enough to ask ctx, because WithTimeout(WithoutCancel(lease), d) can be canceled again. So
-// outlivesLease follows the parents. It returns false at a context whose parent it cannot find.
+// It is not enough to ask ctx, because WithTimeout(WithoutCancel(lease), d) can be canceled again.
+// So outlivesLease follows the parents. It returns false at a context whose parent it cannot find.
 func outlivesLease(ctx context.Context) bool {
 	for range maxContextDepth {
 		if _, isLease := ctx.(*leaseContext); isLease || ctx == nil {
@@ -79,8 +82,8 @@ func outlivesLease(ctx context.Context) bool {
 	return false
 }
 
-// embeddedContext returns the context that ctx embeds, or nil. Package context has no way to get a parent, but
-// its types embed theirs, as most others do.
+// embeddedContext returns the context that ctx embeds, or nil. Package context has no way to get a
+// parent, but its types embed theirs, as most others do.
 func embeddedContext(ctx context.Context) context.Context {
 	v := reflect.Indirect(reflect.ValueOf(ctx))
 	if v.Kind() != reflect.Struct {
@@ -176,8 +179,9 @@ func contextError(ctx context.Context) error {
 	return fmt.Errorf("%w: %w", err, cause)
 }
 
-// isResultOfOtherCall reports whether the cause of a context looks like the failure of another call: one of
-// this package, or one that has timed out. A call that was merely canceled must not match those errors.
+// isResultOfOtherCall reports whether the cause of a context looks like the failure of another
+// call: one of this package, or one that has timed out. A call that was merely canceled must not
+// match those errors.
 func isResultOfOtherCall(cause error) bool {
 	// dedupTable.wait cancels a shared request when its last caller gives up. If that caller has
 	// timed out, so has the request.

@@ -19,7 +19,8 @@ type setFixture struct {
 	keys   []string // in group order
 }
 
-// forEachPart runs test for the first, the middle and the last part of a set, each with a new fixture.
+// forEachPart runs test for the first, the middle and the last part of a set, each with a new
+// fixture.
 func forEachPart(t *testing.T, test func(*testing.T, setFixture, *group)) {
 	const groups = 3
 	for part := range groups {

@@ -396,9 +396,10 @@ func (s *leaseState) remainingLocked(now clock.Instant) time.Duration {
 
 // checkCall returns the error for a call that begins after the lease has ended or ctx is done.
 //
-// The end of a lease cancels the contexts that derive from it. A caller that got context.Canceled would
-// take the loss for its own cancellation, so the lease's error has priority. It is read last. Otherwise the
-// call could find the lease held, the lease could end and cancel ctx, and the call would return ctx's error.
+// The end of a lease cancels the contexts that derive from it. A caller that got context.Canceled
+// would take the loss for its own cancellation, so the lease's error has priority. It is read last.
+// Otherwise the call could find the lease held, the lease could end and cancel ctx, and the call
+// would return ctx's error.
 func (s *leaseState) checkCall(ctx context.Context, op string) error {
 	ctxErr := checkContext(ctx, op, s.keys...)
 	if err := s.err(); err != nil {

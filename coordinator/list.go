@@ -15,8 +15,9 @@ import (
 // listedWaiters is the default of WithMaxWaiters for List.
 const listedWaiters = 32
 
-// List iterates in bytewise order over the keys in use that start with prefix, which may be
-// empty. A key is in use if it has a lease, a waiter, a detached lock, or an unfinished minimum hold or lock-delay.
+// List iterates in bytewise order over the keys in use that start with prefix, which may be empty.
+// A key is in use if it has a lease, a waiter, a detached lock, or an unfinished minimum hold or
+// lock-delay.
 //
 // Without [WithStaleRead], List needs a quorum in every group, and reflects everything committed
 // before the loop began. It is not atomic: it reads a few hundred keys of a group at a time,
@@ -28,13 +29,14 @@ const listedWaiters = 32
 // only the oldest 32 holders of a key, and by default its first 32 waiters. KeyInfo.Unlisted and
 // KeyInfo.QueueLength count the others, and [Coordinator.Inspect] returns them.
 //
-// A client with a policy sees only the keys that it may read. If it may read no key with the prefix,
-// List fails with [ErrPermissionDenied].
+// A client with a policy sees only the keys that it may read. If it may read no key with the
+// prefix, List fails with [ErrPermissionDenied].
 //
 // If List fails, it yields one error and stops. The error wraps [ErrInvalid] for an invalid prefix
-// or option, the context's error if ctx is done, or [ErrUnavailable] if a group does not respond
-// in time, as for [Coordinator.Inspect]. To continue, pass the last key to [WithStartAfter]. A stale
-// List instead yields the keys that it can still read before the error, so it may have skipped some.
+// or option, the context's error if ctx is done, or [ErrUnavailable] if a group does not respond in
+// time, as for [Coordinator.Inspect]. To continue, pass the last key to [WithStartAfter]. A stale
+// List instead yields the keys that it can still read before the error, so it may have skipped
+// some.
 func (c *Coordinator) List(ctx context.Context, prefix string, opts ...ReadOption) iter.Seq2[KeyInfo, error] {
 	return func(yield func(KeyInfo, error) bool) {
 		o, p := newReadOptions(listedWaiters, opts)

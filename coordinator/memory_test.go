@@ -146,7 +146,8 @@ func TestMemory_UnreleasedLeaseDoesNotRetainCoordinator(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, err := member.Open(t.Context(), member.Config{Dir: t.TempDir(), Size: 1, Groups: 1})
 		require.NoError(t, err)
-		// The request's context refers to the lease, so the result does not depend on when cleanups run.
+		// The request's context refers to the lease, so the result does not depend on when cleanups
+		// run.
 		j := new(job)
 		j.lease, err = c.Acquire(context.WithValue(t.Context(), jobKey{}, j), "key")
 		require.NoError(t, err)

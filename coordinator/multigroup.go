@@ -78,8 +78,9 @@ func (s *leaseState) startMulticall(parts []groupClaims, req session.Request) *c
 	return mc.calls[0]
 }
 
-// nextCall moves on to the next call of the multicall, after the current one was granted. It returns
-// nil if there is none, so that the request needs another multicall for its remaining parts.
+// nextCall moves on to the next call of the multicall, after the current one was granted. It
+// returns nil if there is none, so that the request needs another multicall for its remaining
+// parts.
 func (s *leaseState) nextCall() *call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -166,7 +167,8 @@ const confirmDelayDivisor = 20
 // confirm tells the group that the request keeps the tentative part that cl obtained.
 //
 // That takes a log entry, and the release of a short lease would wait behind it. If lazy is set,
-// confirm therefore sends it after a delay, and only if the part is still held. Tries wait meanwhile.
+// confirm therefore sends it after a delay, and only if the part is still held. Tries wait
+// meanwhile.
 func (cl *call) confirm(lazy bool) {
 	send := func() {
 		cl.group.inputs.Put(func(s *session.Session, _ clock.Instant) { s.ConfirmUse(cl.ref) })

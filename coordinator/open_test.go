@@ -264,7 +264,8 @@ func TestOpen_AfterMoveThatFollowsLinks(t *testing.T) {
 	require.NoError(t, exec.Command("cp", "-RL", original, moved).Run())
 	require.False(t, runJob(moved), "the minimum hold was lost")
 
-	// If the replicas were not copied in full, the directory that the link has become must not be deleted.
+	// If the replicas were not copied in full, the directory that the link has become must not be
+	// deleted.
 	logFiles := []string{"replicas/*/raftlog/*.log", "replicas/*/raftlog/SYNCED"} // the write-ahead logs, and their lengths
 	truncate := func(path string) error { return os.Truncate(path, 0) }
 	for _, tc := range []struct {

@@ -70,8 +70,9 @@ func accessOf(a statemachine.Access) Access {
 // A shared lease cannot be upgraded: release it, then acquire the key exclusively.
 func WithShared() AcquireOption { return func(o *acquireOptions) { o.shared = true } }
 
-// WithSingleHolder makes a request fail with [ErrInvalid] if another of its options allows several holders.
-// It is for code that passes on the options of its own callers, but relies on being the only holder.
+// WithSingleHolder makes a request fail with [ErrInvalid] if another of its options allows several
+// holders. It is for code that passes on the options of its own callers, but relies on being the
+// only holder.
 func WithSingleHolder() AcquireOption { return func(o *acquireOptions) { o.exclusive = true } }
 
 // WithSharedKeys is like [WithShared] for some keys of a multi-key request. The other keys
@@ -175,12 +176,12 @@ func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.m
 // keys and all options except metadata and the wait timeout must match, or the call
 // fails with [ErrInvalid].
 //
-// Do and its variants never share a lease, because they release it. Such calls with the same ID run one
-// at a time, in no particular order, and each with a lease of its own. The next starts only once
-// the function has returned, even if its lease was lost. Using one ID for them and for another
+// Do and its variants never share a lease, because they release it. Such calls with the same ID run
+// one at a time, in no particular order, and each with a lease of its own. The next starts only
+// once the function has returned, even if its lease was lost. Using one ID for them and for another
 // acquire method at the same time fails with [ErrInvalid]. Deadlock detection does not see a call
-// that waits for another with its ID, so give nested calls a timeout. TryDo and TryDoAll
-// treat the key as locked instead of waiting for the other call.
+// that waits for another with its ID, so give nested calls a timeout. TryDo and TryDoAll treat the
+// key as locked instead of waiting for the other call.
 //
 // Release a lost [LeaseSet] or a revoked [Lease] before reusing its ID; until then the
 // call may fail with [ErrLeaseLost].
@@ -229,8 +230,8 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 // ttlLimits is the range of the TTLs that a process may request.
 type ttlLimits struct{ min, max time.Duration }
 
-// ttlLimits returns the limits that both the configuration and the cluster of v allow. known is false if the
-// process has not learned the cluster's yet.
+// ttlLimits returns the limits that both the configuration and the cluster of v allow. known is
+// false if the process has not learned the cluster's yet.
 func (c *Coordinator) ttlLimits(v *clusterView) (limits ttlLimits, known bool) {
 	limits.min = protocol.MinTTL(cmp.Or(c.configuredElection, protocol.MinElectionTimeout))
 	limits.max = cmp.Or(c.configuredMaxTTL, protocol.MaxTTL)

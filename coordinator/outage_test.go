@@ -150,8 +150,8 @@ func TestOutage_RevokedSetDoesNotRestart(t *testing.T) {
 	}
 }
 
-// The first input after a suspension both ends the held key's validity and reports its revocation. The
-// attempt is then already lost, so only the check before the next attempt can fail the call.
+// The first input after a suspension both ends the held key's validity and reports its revocation.
+// The attempt is then already lost, so only the check before the next attempt can fail the call.
 func TestSuspension_RevokedSetDoesNotRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := newOutage(t, true)

@@ -60,7 +60,8 @@ func (c *Coordinator) deniedError(d statemachine.Denial, claims []statemachine.C
 	return &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: policy.Explain(c.process.Client, d, claims)}
 }
 
-// policyError returns the error for a rejection that the policy or a member's MaxTTL has caused, or nil for any other.
+// policyError returns the error for a rejection that the policy or a member's MaxTTL has caused, or
+// nil for any other.
 func (cl *call) policyError(reason statemachine.CommandRejectReason, d statemachine.Denial) error {
 	c := cl.group.c
 	switch reason {

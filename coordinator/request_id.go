@@ -204,8 +204,8 @@ func (t *dedupTable) unreserve(r *request) {
 	close(r.returned)
 }
 
-// mayShareLease reports whether two requests with one ID belong to the same call of Do or a variant, or
-// to none. Each such call has its own returned channel.
+// mayShareLease reports whether two requests with one ID belong to the same call of Do or a
+// variant, or to none. Each such call has its own returned channel.
 func (r *request) mayShareLease(other *request) bool { return r.returned == other.returned }
 
 func (r *request) idInUse(how string) error {

@@ -15,8 +15,9 @@ const (
 	// maxRestarts bounds the call of a process whose connections keep breaking. A call normally
 	// needs at most two: one for a connection, and one for a session.
 	maxRestarts = 3
-	// maxConnecting bounds the time that a call waits for a first attempt. It exceeds the transport's
-	// limits for a lookup and a handshake, so it matters only if a peer accepts but never answers.
+	// maxConnecting bounds the time that a call waits for a first attempt. It exceeds the
+	// transport's limits for a lookup and a handshake, so it matters only if a peer accepts but
+	// never answers.
 	maxConnecting = 90 * time.Second
 )
 

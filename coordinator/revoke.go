@@ -32,7 +32,8 @@ import (
 // Revoke has no effect, but still returns nil, if the request ends during the call. A waiter that
 // expires at that moment joins the queue again with a new token.
 //
-// Revoke never affects another lease on the key, so it is safe to repeat. The error wraps one of the following:
+// Revoke never affects another lease on the key, so it is safe to repeat. The error wraps one of
+// the following:
 //   - [ErrNotFound]: the request does not exist, or has already ended. If it has left a delay,
 //     the error says so; see [WithEndDelay].
 //   - [ErrUnavailable]: the group did not respond in time, as for Inspect.
@@ -85,7 +86,8 @@ type revokeOptions struct {
 }
 
 // WithEndDelay makes Revoke also end the minimum hold and lock-delay of a request. See
-// [WithMinHold] and [WithLockDelay]. It also ends a detached lock, whose holder may still be working.
+// [WithMinHold] and [WithLockDelay]. It also ends a detached lock, whose holder may still be
+// working.
 //
 // If the lease has already ended, pass the token that KeyInfo.Delayed lists. The delay has then
 // ended when Revoke returns. A lease or waiter is revoked as usual, and leaves no delay. Its key

@@ -8,28 +8,31 @@ import (
 	"time"
 )
 
-// signalHandoverWait limits the handover in Run after a signal. Run does not know the supervisor's grace
-// period, and a member that exits before that ends may take the quorum with it. So this exceeds the usual
-// ones, such as the two minutes of notice for a spot instance.
+// signalHandoverWait limits the handover in Run after a signal. Run does not know the supervisor's
+// grace period, and a member that exits before that ends may take the quorum with it. So this
+// exceeds the usual ones, such as the two minutes of notice for a spot instance.
 const signalHandoverWait = 5 * time.Minute
 
-// Run calls work on the calling goroutine, and stops the coordinator gracefully when work returns. ctx
-// should end when the process receives a termination signal, as that of [os/signal.NotifyContext] does.
+// Run calls work on the calling goroutine, and stops the coordinator gracefully when work returns.
+// ctx should end when the process receives a termination signal, as that of
+// [os/signal.NotifyContext] does.
 //
-// When ctx ends, work's context is canceled, Started fails, and a member begins to hand over to a spare.
-// Run waits for work without a time limit, and locks keep working meanwhile. Use [context.WithoutCancel]
-// for a job that should finish. The handover does not wait for that job, so it completes even if the job
-// outlasts the supervisor's grace period.
+// When ctx ends, work's context is canceled, Started fails, and a member begins to hand over to a
+// spare. Run waits for work without a time limit, and locks keep working meanwhile. Use
+// [context.WithoutCancel] for a job that should finish. The handover does not wait for that job, so
+// it completes even if the job outlasts the supervisor's grace period.
 //
 // A fatal error, Shutdown and Close also cancel work's context, with [ErrClosed] as the cause.
 //
-// When work has returned, Run continues like [Coordinator.Close], so work must first wait for any goroutine
-// that holds a lease. But a member that the cluster still needs waits longer: up to five minutes if ctx has
-// ended, and otherwise one. For another limit, call [Coordinator.Shutdown] at the end of work.
-// If work panics, Run stops the coordinator without waiting for a handover, and the panic continues.
+// When work has returned, Run continues like [Coordinator.Close], so work must first wait for any
+// goroutine that holds a lease. But a member that the cluster still needs waits longer: up to five
+// minutes if ctx has ended, and otherwise one. For another limit, call [Coordinator.Shutdown] at
+// the end of work. If work panics, Run stops the coordinator without waiting for a handover, and
+// the panic continues.
 //
-// Run returns the errors of work and Close, and any fatal error. It omits an error of work that wraps the
-// error or cause of its canceled context and is joined with no other, so it returns nil after a normal stop.
+// Run returns the errors of work and Close, and any fatal error. It omits an error of work that
+// wraps the error or cause of its canceled context and is joined with no other, so it returns nil
+// after a normal stop.
 func (c *Coordinator) Run(ctx context.Context, work func(context.Context, *Coordinator) error) error {
 	defer func() { _ = c.close(leaveGroups) }() // has no effect after closeAfterHandover
 	if ctx == nil || work == nil {
@@ -60,14 +63,16 @@ func (c *Coordinator) Run(ctx context.Context, work func(context.Context, *Coord
 
 // isCancellation reports whether err says only that ctx has ended.
 //
-// Suppose that a canceled function returns errors.Join(ctx.Err(), errFlush). That matches context.Canceled, but
-// dropping it would hide the failed flush. So every part of a list of errors must be a cancellation.
+// Suppose that a canceled function returns errors.Join(ctx.Err(), errFlush). That matches
+// context.Canceled, but dropping it would hide the failed flush. So every part of a list of errors
+// must be a cancellation.
 func isCancellation(ctx context.Context, err error) bool {
 	isFailure := func(part error) bool { return !isCancellation(ctx, part) }
 	for inner := err; inner != nil; inner = errors.Unwrap(inner) {
-		// Two kinds of errors wrap several others, but report one event. The cause of a lease's context can
-		// wrap ErrLeaseLost and its reason, and a canceled Acquire wraps its context's error and cause.
-		// An Error with OutcomeApplied is different, because it can hold whatever the function of Do returned.
+		// Two kinds of errors wrap several others, but report one event. The cause of a lease's
+		// context can wrap ErrLeaseLost and its reason, and a canceled Acquire wraps its context's
+		// error and cause. An Error with OutcomeApplied is different, because it can hold whatever
+		// the function of Do returned.
 		isCause := errors.Is(context.Cause(ctx), inner)
 		e, isError := inner.(*Error)
 		isFailedCall := isError && e.Outcome != OutcomeApplied

@@ -27,29 +27,30 @@ const (
 	maxLoggedPeers = 8
 )
 
-// Started returns nil once a rollout may go on to the next process. Use it as the readiness probe of
-// a service; package observe serves it as /startedz. It does not block.
+// Started returns nil once a rollout may go on to the next process. Use it as the readiness probe
+// of a service; package observe serves it as /startedz. It does not block.
 //
-// A member has started when its own replicas vote and have caught up, however long that takes. It also
-// waits while a group replaces a lost voter, unless it has restarted as a voter of that group. A spare
-// has started when the members have reached it at its advertised address and none is waiting to be
-// replaced, and a client when it has connected. The cluster must also allow the process's TTL.
+// A member has started when its own replicas vote and have caught up, however long that takes. It
+// also waits while a group replaces a lost voter, unless it has restarted as a voter of that group.
+// A spare has started when the members have reached it at its advertised address and none is
+// waiting to be replaced, and a client when it has connected. The cluster must also allow the
+// process's TTL.
 //
 // The seeds of a member or a spare must also resolve, and lead to that process and to others. A new
 // process therefore waits for any DNS cache.
 //
 // A process also starts if it has evidence that the cluster is down, so that a fix can be deployed
-// during an outage. Such evidence is that most members refuse connections, or that a process which has
-// started cannot reach them either. That takes about 5 election timeouts, or 30 if the members answer but
-// commit nothing. Time alone never suffices: a process does not start while its own seeds, certificate
-// or network may be what keeps it from the cluster, so the rollout of such a mistake stops.
-// A few mistakes, such as a wrong port, look exactly like an outage and do not stop their rollout;
-// see "A rollout during an outage" in docs/operations.md.
+// during an outage. Such evidence is that most members refuse connections, or that a process which
+// has started cannot reach them either. That takes about 5 election timeouts, or 30 if the members
+// answer but commit nothing. Time alone never suffices: a process does not start while its own
+// seeds, certificate or network may be what keeps it from the cluster, so the rollout of such a
+// mistake stops. A few mistakes, such as a wrong port, look exactly like an outage and do not stop
+// their rollout; see "A rollout during an outage" in docs/operations.md.
 //
-// Until the process has started, the error says what it waits for. Afterwards Started fails only with
-// [ErrClosed], once the process begins to stop. Unlike [Coordinator.Ready], it thus keeps a service reachable
-// while the cluster has no quorum. Do not use it as a startup probe, which would kill a
-// member that needs long to catch up.
+// Until the process has started, the error says what it waits for. Afterwards Started fails only
+// with [ErrClosed], once the process begins to stop. Unlike [Coordinator.Ready], it thus keeps a
+// service reachable while the cluster has no quorum. Do not use it as a startup probe, which would
+// kill a member that needs long to catch up.
 func (c *Coordinator) Started() error {
 	if c.stopping.Load() {
 		return &Error{"Started", "", OutcomeNotApplied, cmp.Or(c.closedErr(), ErrClosed)}
@@ -94,10 +95,12 @@ func (c *Coordinator) setStarted() {
 	}
 }
 
-// checkTTL compares the configured TTL with the cluster's limits, which Open and Connect did not know.
+// checkTTL compares the configured TTL with the cluster's limits, which Open and Connect did not
+// know.
 //
-// Suppose that a release raises both TTL and MaxTTL. Its configuration is valid, but the cluster keeps the MaxTTL
-// with which it began. Every acquire of the new processes then fails, so the rollout must stop.
+// Suppose that a release raises both TTL and MaxTTL. Its configuration is valid, but the cluster
+// keeps the MaxTTL with which it began. Every acquire of the new processes then fails, so the
+// rollout must stop.
 func (c *Coordinator) checkTTL() error {
 	limits, _ := c.ttlLimits(c.view())
 	err := limits.check(c.cfg.TTL)
@@ -166,8 +169,8 @@ func (c *Coordinator) watchStartup() {
 	}
 }
 
-// peerProblems says what is wrong with each peer that the process cannot use. If needsSeeds is true,
-// it includes the seeds whose first dial has not ended.
+// peerProblems says what is wrong with each peer that the process cannot use. If needsSeeds is
+// true, it includes the seeds whose first dial has not ended.
 func (c *Coordinator) peerProblems(peers []protocol.Peer, needsSeeds bool) []string {
 	const noAnswer = "no answer yet"
 	var lines []string

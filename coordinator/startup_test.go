@@ -99,7 +99,8 @@ func TestStartup_AllowsLongerForElection(t *testing.T) {
 		cluster := harness.New(t, 3, oneGroup, harness.DefaultTimeouts, harness.Stopped)
 		var log startupLog
 		for id := range 3 {
-			// Without a delay, a node could dial another before this loop has started it, and warn of the refusal.
+			// Without a delay, a node could dial another before this loop has started it, and warn
+			// of the refusal.
 			cluster.Delay(id+1, (id+1)%3+1, time.Millisecond, time.Millisecond)
 			cluster.Delay(id+1, (id+2)%3+1, time.Millisecond, time.Millisecond)
 			cluster.Node(id + 1).Start(func(cfg *member.Config) {
@@ -260,13 +261,15 @@ func TestAcquire_BurstWithShortDeadlinesIsNoOutage(t *testing.T) {
 		require.NoError(t, err)
 		time.Sleep(5 * time.Second)
 		c.Delay(client.ID(), 1, latency, latency)
-		// One call uses up what a session may send without credit, and no credit arrives in time. With small
-		// calls, the first batch could leave room, and the others would wait only for the next batch.
+		// One call uses up what a session may send without credit, and no credit arrives in time.
+		// With small calls, the first batch could leave room, and the others would wait only for
+		// the next batch.
 		var keys []string
 		for i := range 64 {
 			keys = append(keys, fmt.Sprintf("{tag}%0500d", i))
 		}
-		// The session stops waiting for credit when its last call gives up, so half of them outlast the others.
+		// The session stops waiting for credit when its last call gives up, so half of them outlast
+		// the others.
 		timeouts := []time.Duration{latency / 10, latency / 2}
 		nothing := func(context.Context, *coordinator.LeaseSet) error { return nil }
 		var calls sync.WaitGroup

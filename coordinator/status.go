@@ -24,15 +24,16 @@ type Status struct {
 
 	NodeID NodeID // 0 on a client
 
-	// Client and Instance are the Name and Instance of a client. On a member or spare, Instance is its Name.
+	// Client and Instance are the Name and Instance of a client. On a member or spare, Instance is
+	// its Name.
 	Client, Instance string
 
 	// Err is the fatal error that stopped the Coordinator, or nil.
 	Err error
 
-	// Outage says what the cluster has lost, which addresses do not answer, and when locks return. It is
-	// empty unless a group lacks a majority of its data. A client learns of it only while it reaches no
-	// member; otherwise see admin.Cluster.Outage.
+	// Outage says what the cluster has lost, which addresses do not answer, and when locks return.
+	// It is empty unless a group lacks a majority of its data. A client learns of it only while it
+	// reaches no member; otherwise see admin.Cluster.Outage.
 	Outage string
 
 	// TLSExpiry says when this process's certificate and trusted CAs expire. It reflects a
@@ -85,7 +86,8 @@ type MemberStatus struct {
 	// Admitted reports whether this node's data directory belongs to a member of a running
 	// cluster.
 	Admitted bool
-	// Spare reports whether the cluster has enough members without this node; see member.Config.Size.
+	// Spare reports whether the cluster has enough members without this node; see
+	// member.Config.Size.
 	Spare bool
 	// Err says why the node is neither admitted nor a spare, and what to do about it. It wraps
 	// ErrNotMember, or ErrDiskSpace if the node has started on a full disk.
@@ -154,8 +156,9 @@ type GroupStatus struct {
 	Traffic Traffic
 }
 
-// Traffic counts the requests of all processes in a group, since the cluster was created or recovered.
-// The totals are replicated: members with the same AppliedIndex report the same ones, even after a restart.
+// Traffic counts the requests of all processes in a group, since the cluster was created or
+// recovered. The totals are replicated: members with the same AppliedIndex report the same ones,
+// even after a restart.
 //
 // A request for several keys counts once in each of their groups. An acquire that reuses a lease,
 // through [WithRequestID], never reaches the group and is not counted.

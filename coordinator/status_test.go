@@ -80,7 +80,8 @@ func TestHealth_NotReadyWhileIsolated(t *testing.T) {
 		t.Run(state, func(t *testing.T) {
 			forEachRole(t, func(t *testing.T, r role) {
 				c, n := r.setup(t, 3)
-				// setup calls only WaitReady, which can return before a member's replicas have caught up.
+				// setup calls only WaitReady, which can return before a member's replicas have
+				// caught up.
 				c.WaitFor(t, func() bool { return n.Coordinator().Ready() == nil })
 				for _, peer := range c.Nodes() {
 					c.BlackHole(n.ID(), peer.ID())

@@ -18,14 +18,14 @@ type Batch struct {
 	// applied batch. Both are zero in a control batch.
 	Owner  Owner
 	Number BatchNumber
-	// Nonces[i] is the nonce of the sender's batch Number-i. The list reaches back to the last batch
-	// that the sender has seen applied. The batch is ignored if the session's last batch has another
-	// nonce than the list says.
+	// Nonces[i] is the nonce of the sender's batch Number-i. The list reaches back to the last
+	// batch that the sender has seen applied. The batch is ignored if the session's last batch has
+	// another nonce than the list says.
 	//
-	// Suppose that clones A and B both request a key in batch 5, under the same seq, and A's batch is
-	// applied. Before B learns of that, it cancels its request in batch 6. If that were applied, it
-	// would end A's lease. So once the group has applied a batch that only one clone has built, it
-	// ignores all batches of the others.
+	// Suppose that clones A and B both request a key in batch 5, under the same seq, and A's batch
+	// is applied. Before B learns of that, it cancels its request in batch 6. If that were applied,
+	// it would end A's lease. So once the group has applied a batch that only one clone has built,
+	// it ignores all batches of the others.
 	Nonces []Nonce
 	// WallTime is the sender's clock in Unix nanoseconds, for display only.
 	WallTime int64
@@ -45,7 +45,8 @@ func (b *Batch) nonceOf(number BatchNumber) (Nonce, bool) {
 	return 0, false
 }
 
-// withoutDrop returns the commands before a final Drop, and the number of commands that it has replaced.
+// withoutDrop returns the commands before a final Drop, and the number of commands that it has
+// replaced.
 func (b *Batch) withoutDrop() (commands []Command, dropped int) {
 	if last := len(b.Commands) - 1; last >= 0 {
 		if drop, ok := b.Commands[last].(Drop); ok {
@@ -59,12 +60,11 @@ func (b *Batch) withoutDrop() (commands []Command, dropped int) {
 // that no value can leave a group without tokens.
 const MaxRaiseCounter = uint64(token.Max+1) / 2
 
-// Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel],
-// [Release], [ConfirmUse] and [CloseSession], and a member may replace some with [Deny] or [Drop].
-// Control batches contain [OpenSession], [Expire],
-// [ExpireMaxHold], [AdvanceTimer], [Resume], [Revoke], [Detach], [ExtendDetached], [ReleaseDetached],
-// [Upgrade] and [SetCatalog], which are
-// harmless if repeated or delayed. Any other command decodes as [Unknown].
+// Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel], [Release], [ConfirmUse]
+// and [CloseSession], and a member may replace some with [Deny] or [Drop]. Control batches contain
+// [OpenSession], [Expire], [ExpireMaxHold], [AdvanceTimer], [Resume], [Revoke], [Detach],
+// [ExtendDetached], [ReleaseDetached], [Upgrade] and [SetCatalog], which are harmless if repeated
+// or delayed. Any other command decodes as [Unknown].
 type Command interface{ command() }
 
 // Mode is the lock mode of a claim.
@@ -77,8 +77,8 @@ const (
 	Semaphore Mode = 3 // holders whose permits fit within the capacity
 )
 
-// sharesQueueWith reports whether one key can have requests of both modes. A key is either a lock or
-// a semaphore for as long as it is in use.
+// sharesQueueWith reports whether one key can have requests of both modes. A key is either a lock
+// or a semaphore for as long as it is in use.
 func (m Mode) sharesQueueWith(other Mode) bool { return (m == Semaphore) == (other == Semaphore) }
 
 // Access describes how a request uses a key. Permits and Capacity are zero unless
@@ -171,9 +171,9 @@ type Release struct {
 	Abandoned bool
 }
 
-// ConfirmUse tells the group that a lease with Options.Tentative is in use, and will not be withdrawn.
-// Another process waits for that before it reports the key as locked. The command is a no-op for any
-// other lease.
+// ConfirmUse tells the group that a lease with Options.Tentative is in use, and will not be
+// withdrawn. Another process waits for that before it reports the key as locked. The command is a
+// no-op for any other lease.
 type ConfirmUse struct{ Seq Seq }
 
 // CloseSession ends the session's requests and deletes the session. If there are
@@ -181,10 +181,10 @@ type ConfirmUse struct{ Seq Seq }
 // has expired the rest. It accepts no further commands.
 type CloseSession struct{}
 
-// Drop takes the place of the last commands of a session's batch, if the member that proposes it has no
-// room for them. The rest of the batch takes effect, and [Applied] reports them as dropped. As with [Deny],
-// the member cannot tell the session itself, because another may have proposed a complete copy. Drop is
-// invalid unless it is the last command.
+// Drop takes the place of the last commands of a session's batch, if the member that proposes it
+// has no room for them. The rest of the batch takes effect, and [Applied] reports them as dropped.
+// As with [Deny], the member cannot tell the session itself, because another may have proposed a
+// complete copy. Drop is invalid unless it is the last command.
 type Drop struct{ Commands uint16 }
 
 // OpenSession creates a session and results in a [SessionOpened] or
@@ -224,9 +224,9 @@ type ExpireMaxHold struct{ Lease LeaseID }
 type AdvanceTimer struct {
 	Timer
 	Remaining time.Duration
-	// Extensions must be that of the timer's last [TimerStarted]. Suppose that the leader finds a detached
-	// lock elapsed, but an extension is applied before its command. The holder then relies on the
-	// extension, so the command must have no effect.
+	// Extensions must be that of the timer's last [TimerStarted]. Suppose that the leader finds a
+	// detached lock elapsed, but an extension is applied before its command. The holder then relies
+	// on the extension, so the command must have no effect.
 	Extensions uint64
 }
 
@@ -246,9 +246,9 @@ type Revoke struct {
 	Key        string      `cbor:"1,keyasint,omitzero"`
 	Token      token.Token `cbor:"2,keyasint,omitzero"`
 	Revocation `cbor:"3,keyasint,omitzero"`
-	// EndDelay also removes the request's minimum hold, lock-delay and [Detachment], even if the request is
-	// already revoked. If the token is that of a delay, the delay ends. A request does not end any
-	// sooner than without EndDelay, so its holder can rely on it for just as long.
+	// EndDelay also removes the request's minimum hold, lock-delay and [Detachment], even if the
+	// request is already revoked. If the token is that of a delay, the delay ends. A request does
+	// not end any sooner than without EndDelay, so its holder can rely on it for just as long.
 	EndDelay bool `cbor:"4,keyasint,omitzero"`
 }
 
@@ -286,8 +286,8 @@ type Unknown struct {
 const MaxExpiriesPerEntry = 1000
 
 // MaxEntryKeys bounds the time needed to apply an entry, which depends on the number of keys in the
-// requests that it handles. A few bytes can name many of them: 4,096 releases can free half a million
-// keys, and one release can unblock every reader of a key. The limit applies separately to:
+// requests that it handles. A few bytes can name many of them: 4,096 releases can free half a
+// million keys, and one release can unblock every reader of a key. The limit applies separately to:
 //
 //   - the requests that a session's batch submits or ends. Once they have this many keys, its
 //     remaining commands are dropped; see [Applied].

@@ -22,14 +22,15 @@ const (
 	maxStringBytes = MaxCatalogBytes
 )
 
-// checkValue checks the lengths and the depth of the first value in data, and returns the bytes that
-// follow it. depth is the number of arrays that enclose the value.
+// checkValue checks the lengths and the depth of the first value in data, and returns the bytes
+// that follow it. depth is the number of arrays that enclose the value.
 //
 // The library trusts its input. Given five bytes that announce an array of four billion claims, it
 // allocates them all, and it skips nested arrays by recursion. Neither running out of memory nor a
 // stack overflow can be recovered from, so one log entry would crash every replica, and again after
-// each restart. A value that passes this check is entirely present, and has only the types that
-// the encoder writes. It never needs Array32, Bin16 or Bin32, because no array or byte string is that long.
+// each restart. A value that passes this check is entirely present, and has only the types that the
+// encoder writes. It never needs Array32, Bin16 or Bin32, because no array or byte string is that
+// long.
 func checkValue(data []byte, depth int) (rest []byte, err error) {
 	if len(data) == 0 {
 		return nil, io.ErrUnexpectedEOF
@@ -88,8 +89,8 @@ func checkArray(data []byte, length uint64, depth int) (rest []byte, err error) 
 	return data, nil
 }
 
-// numberBytes returns the size of the number that follows code. The codes of one type are consecutive, beginning
-// with first for one byte, and each doubles the size.
+// numberBytes returns the size of the number that follows code. The codes of one type are
+// consecutive, beginning with first for one byte, and each doubles the size.
 func numberBytes(code, first byte) int { return 1 << (code - first) }
 
 // cutUint splits data into a big-endian number of the given size and the rest.
@@ -186,8 +187,8 @@ func (d *decoder) decode(v any) (err error) {
 	return d.msgpack.Decode(v)
 }
 
-// catchDecoderPanic converts a panic of the library into an error. It must be deferred. Recovering is
-// safe because decoding modifies no state of the machine.
+// catchDecoderPanic converts a panic of the library into an error. It must be deferred. Recovering
+// is safe because decoding modifies no state of the machine.
 func catchDecoderPanic(err *error) {
 	if cause := recover(); cause != nil {
 		*err = fmt.Errorf("decoder panicked: %v", cause)

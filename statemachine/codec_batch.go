@@ -188,8 +188,8 @@ func (d *decoder) batch() (_ Batch, err error) {
 		if err != nil {
 			return Batch{}, err
 		}
-		// A member would take such a batch for one without a counter, and append its own. Every replica
-		// would then find two, and skip the entry.
+		// A member would take such a batch for one without a counter, and append its own. Every
+		// replica would then find two, and skip the entry.
 		if counter == 0 {
 			return Batch{}, errors.New("a RaiseCounter of zero must be omitted")
 		}

@@ -9,10 +9,10 @@ import (
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
 )
 
-// Four structs are too frequent for the library's reflection. Each lock has an Acquire and a Release, which
-// every replica decodes, each batch has a header, and a snapshot can have millions of requestRecords. This
-// file handles them field by field. The bytes are the same, as TestFields_MatchStructEncoding checks, except
-// that an empty slice is written and read as nil.
+// Four structs are too frequent for the library's reflection. Each lock has an Acquire and a
+// Release, which every replica decodes, each batch has a header, and a snapshot can have millions
+// of requestRecords. This file handles them field by field. The bytes are the same, as
+// TestFields_MatchStructEncoding checks, except that an empty slice is written and read as nil.
 //
 // The encoders check only the errors that they return, because they write to a bytes.Buffer.
 

@@ -6,18 +6,20 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Digest is a hash of the secret of a detached lock. The log and the state never have the secret itself.
+// Digest is a hash of the secret of a detached lock. The log and the state never have the secret
+// itself.
 type Digest [16]byte
 
-// DetachedLock identifies a detached lock: a delay that anyone with its secret can extend or release.
+// DetachedLock identifies a detached lock: a delay that anyone with its secret can extend or
+// release.
 type DetachedLock struct {
 	Key    string
 	Token  token.Token
 	Digest Digest
 }
 
-// Detachment is the state of a detached lock, or of a lease that is about to become one. It is zero for
-// any other request.
+// Detachment is the state of a detached lock, or of a lease that is about to become one. It is zero
+// for any other request.
 type Detachment struct {
 	Digest Digest
 	// Remaining is at least the time for which the key must stay locked.
@@ -26,10 +28,10 @@ type Detachment struct {
 	Extensions uint64
 }
 
-// Detach marks a lease, so that it leaves a detached lock of at least Duration. Like a lock-delay, the
-// mark applies unless the lease ends by Cancel or by a Release that is not abandoned. Once the holder
-// learns that Detach has committed, it abandons the lease. If it never learns the outcome, it still has
-// the lease, and an ordinary Release frees the key either way.
+// Detach marks a lease, so that it leaves a detached lock of at least Duration. Like a lock-delay,
+// the mark applies unless the lease ends by Cancel or by a Release that is not abandoned. Once the
+// holder learns that Detach has committed, it abandons the lease. If it never learns the outcome,
+// it still has the lease, and an ordinary Release frees the key either way.
 //
 // Detach is a no-op for a waiter, and if [Machine.CheckDetach] refuses it.
 type Detach struct {
@@ -39,15 +41,16 @@ type Detach struct {
 	Duration time.Duration
 }
 
-// ExtendDetached makes a detached lock last for at least Duration from now. It never shortens the lock,
-// so a copy that arrives late is safe. It is a no-op if [Machine.CheckExtend] refuses the lock.
+// ExtendDetached makes a detached lock last for at least Duration from now. It never shortens the
+// lock, so a copy that arrives late is safe. It is a no-op if [Machine.CheckExtend] refuses the
+// lock.
 type ExtendDetached struct {
 	DetachedLock
 	Duration time.Duration
 }
 
-// ReleaseDetached ends a detached lock, even a revoked one, and skips its lock-delay. Its minimum hold
-// still applies.
+// ReleaseDetached ends a detached lock, even a revoked one, and skips its lock-delay. Its minimum
+// hold still applies.
 type ReleaseDetached struct{ DetachedLock }
 
 func (Detach) command()          {}
@@ -110,8 +113,9 @@ func (m *Machine) findDetached(lock DetachedLock) (*request, Refusal) {
 	case r.ext().detachment.Digest != lock.Digest:
 		return nil, RefusedDigest
 	case r.ext().revoked != nil:
-		// An administrator revoked the lease after it was marked, and before it ended. If the holder
-		// could extend the resulting lock, it could keep the key forever despite the revocation.
+		// An administrator revoked the lease after it was marked, and before it ended. If the
+		// holder could extend the resulting lock, it could keep the key forever despite the
+		// revocation.
 		return r, RefusedRevoked
 	}
 	return r, 0

@@ -67,7 +67,8 @@
 // session sends [Cancel] because the application never received the lease. An
 // administrator can also end it, with Revoke.EndDelay.
 //
-// A detached lock is a delay with a secret, with which any process can extend or release it; see [Detach].
+// A detached lock is a delay with a secret, with which any process can extend or release it; see
+// [Detach].
 //
 // # Quotas
 //

@@ -42,7 +42,8 @@ type Applied struct {
 	Session SessionID   `cbor:"1,keyasint,omitzero"`
 	Number  BatchNumber `cbor:"2,keyasint,omitzero"`
 	// Dropped is the number of commands at the end of the batch that had no effect, because those
-	// before them reached MaxEntryKeys, or because of a [Drop]. The session may send them again in a new batch.
+	// before them reached MaxEntryKeys, or because of a [Drop]. The session may send them again in
+	// a new batch.
 	Dropped int `cbor:"3,keyasint,omitzero"`
 	// Nonce is that of the batch. If the session sent another under this number, it has a clone.
 	Nonce Nonce `cbor:"4,keyasint,omitzero"`
@@ -148,8 +149,8 @@ type Revoked struct {
 type TimerStarted struct {
 	Timer
 	Duration time.Duration
-	// Extensions is Detachment.Extensions for a TimerDetached. If it has increased, the event instead
-	// means that at least Duration is left.
+	// Extensions is Detachment.Extensions for a TimerDetached. If it has increased, the event
+	// instead means that at least Duration is left.
 	Extensions uint64
 }
 

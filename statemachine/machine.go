@@ -157,7 +157,8 @@ func (m *Machine) applySessionBatch(b *Batch) {
 	if b.Number <= s.LastBatch {
 		return // a duplicate, or overtaken by a later batch
 	}
-	// The list reaches back to LastBatch, unless the group has lost entries that the sender has seen.
+	// The list reaches back to LastBatch, unless the group has lost entries that the sender has
+	// seen.
 	if nonce, ok := b.nonceOf(s.LastBatch); ok && nonce != s.LastNonce {
 		return // a clone of the sender has continued the session
 	}

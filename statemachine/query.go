@@ -158,8 +158,9 @@ func (m *Machine) ExpireKeys(c Expire) (keys int) {
 }
 
 // SearchTTLs finds the point among the TTLs of a session's requests at which f becomes true. It
-// returns the longest TTL for which f is false and the shortest for which it is true, each 0 if there
-// is none. If f is true for a TTL, it must be true for all longer ones. It takes logarithmic time.
+// returns the longest TTL for which f is false and the shortest for which it is true, each 0 if
+// there is none. If f is true for a TTL, it must be true for all longer ones. It takes logarithmic
+// time.
 func (m *Machine) SearchTTLs(id SessionID, f func(time.Duration) bool) (before, after time.Duration) {
 	s := m.active[id]
 	if s == nil {
@@ -382,7 +383,8 @@ func (m *Machine) WaitQueues(requests []OwnedLease) (queues []WaitQueue) {
 				break
 			}
 			if _, seen := index[claim.name]; !seen {
-				// Omit the queue instead of truncating it, so that it can still be read for another tenant.
+				// Omit the queue instead of truncating it, so that it can still be read for another
+				// tenant.
 				if !visits.take(process, int(front.waiters)) {
 					continue
 				}

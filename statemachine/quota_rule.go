@@ -14,7 +14,8 @@ type OtherTenants struct {
 	Admins   uint64
 }
 
-// TenantQuota returns how much of limit a tenant may use. That is half of what the others have left.
+// TenantQuota returns how much of limit a tenant may use. That is half of what the others have
+// left.
 //
 // A fixed quota would have to be small to leave room for an unknown number of tenants. With this
 // rule a single one gets half, and a faulty one always leaves as much as it takes.

@@ -135,9 +135,9 @@ const (
 	claimBytes   = 192
 	holdingBytes = 24
 	revokedBytes = 48 // an element of Session.Revoked
-	// timerBytes is for a request with a max hold, minimum hold, lock-delay or detachment. It covers the timers
-	// that every replica runs for it, and the bucket and the indexes of its delay. A lease pays for those in
-	// advance, because its end cannot be refused.
+	// timerBytes is for a request with a max hold, minimum hold, lock-delay or detachment. It
+	// covers the timers that every replica runs for it, and the bucket and the indexes of its
+	// delay. A lease pays for those in advance, because its end cannot be refused.
 	timerBytes = 768
 )
 
@@ -166,7 +166,8 @@ func (c Acquire) size() uint64 {
 	return uint64(n)
 }
 
-// recharge updates the account of r after a change to its timers. oldSize is r.size() before the change.
+// recharge updates the account of r after a change to its timers. oldSize is r.size() before the
+// change.
 func (r *request) recharge(oldSize uint64) {
 	s := r.bucket.session
 	s.account.refund(ResourceBytes, s.chargedBytes(oldSize))

@@ -188,9 +188,9 @@ func (m *Machine) unlink(r *request) {
 // minSessionShrink is the number of requests for which a session may always keep room.
 const minSessionShrink = 16
 
-// shrink releases the memory of ended requests, sooner than a table does by itself. Otherwise each of
-// thousands of sessions could take a thousand leases, and release all but one. It would keep 40 KiB
-// that no quota counts.
+// shrink releases the memory of ended requests, sooner than a table does by itself. Otherwise each
+// of thousands of sessions could take a thousand leases, and release all but one. It would keep 40
+// KiB that no quota counts.
 func (s *session) shrink() {
 	if peak := s.requests.peak; peak > minSessionShrink && s.requests.size() <= peak/4 {
 		s.requests.rebuild()

@@ -76,12 +76,12 @@ func (rec *requestRecord) set(r *request) {
 // snapshotPartBytes is the size at which SnapshotParts begins another part.
 const snapshotPartBytes = 16 << 10
 
-// Snapshot encodes the entire state in one pass, for [Load]. The caller owns the result. Equal states
-// have equal snapshots.
+// Snapshot encodes the entire state in one pass, for [Load]. The caller owns the result. Equal
+// states have equal snapshots.
 func (m *Machine) Snapshot() []byte { return slices.Concat(m.SnapshotParts()...) }
 
-// SnapshotParts returns the result of [Machine.Snapshot] in parts. It needs half as much memory, because the
-// size of a snapshot is not known in advance.
+// SnapshotParts returns the result of [Machine.Snapshot] in parts. It needs half as much memory,
+// because the size of a snapshot is not known in advance.
 func (m *Machine) SnapshotParts() (parts [][]byte) {
 	sessions, delays := sortedSessions(m.sessions), m.sortedDelays()
 	requests := m.leases + m.waiters + len(delays)

@@ -70,8 +70,8 @@ func TestLoad(t *testing.T) {
 func TestLoad_Errors(t *testing.T) {
 	bootstrap := Bootstrap{Group: 7}
 	sample := sampleMachine(t)
-	// with returns the sample's snapshot after a change. It makes ticket 15 valid, so that each case
-	// has exactly one defect.
+	// with returns the sample's snapshot after a change. It makes ticket 15 valid, so that each
+	// case has exactly one defect.
 	with := func(change func(*snapshotValues)) []byte {
 		v := valuesOf(sample.Snapshot())
 		v.header.Counter = 20

@@ -181,8 +181,8 @@ func (m *Machine) endByTimer(r *request, reason EndReason) {
 	m.deleteIfDone(s)
 }
 
-// endDelay ends r's minimum hold, lock-delay or detached lock. It removes r if nothing else keeps its
-// claims in place.
+// endDelay ends r's minimum hold, lock-delay or detached lock. It removes r if nothing else keeps
+// its claims in place.
 func (m *Machine) endDelay(r *request, kind TimerKind) {
 	m.stopTimers(r, kind)
 	oldSize := r.size()
@@ -223,8 +223,8 @@ func (m *Machine) removeDelay(r *request) {
 	m.remove(r)
 }
 
-// clearDelays removes the minimum hold, lock-delay and detachment of a lease or waiter, so that it will leave
-// no delay.
+// clearDelays removes the minimum hold, lock-delay and detachment of a lease or waiter, so that it
+// will leave no delay.
 func (m *Machine) clearDelays(r *request) {
 	if !r.hasDelay() {
 		return

@@ -35,7 +35,8 @@ type Process struct {
 // IsClient reports whether the process is a client rather than a member.
 func (p Process) IsClient() bool { return p.Node == 0 }
 
-// String returns a description such as "client billing/pod-7", the name of a member, or "node 2" without one.
+// String returns a description such as "client billing/pod-7", the name of a member, or "node 2"
+// without one.
 func (p Process) String() string {
 	switch {
 	case p.Client == "" && p.Instance == "":

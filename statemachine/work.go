@@ -9,15 +9,16 @@ import (
 )
 
 // entryWork counts the keys that the current entry has handled; see MaxEntryKeys. It decides
-// outcomes, so it may depend only on replicated state, and never on whether a replica has restarted.
+// outcomes, so it may depend only on replicated state, and never on whether a replica has
+// restarted.
 type entryWork struct {
 	commands int  // keys of the requests that its commands submitted or ended
 	effects  int  // keys of the waiters that it granted, and of the leases that it marked as contended
 	resumed  bool // it has a Resume
 }
 
-// resumeDivisor divides MaxEntryKeys for an entry that has a Resume. One release can cause hundreds of
-// those in a row, and every other request of the group waits for one of them meanwhile.
+// resumeDivisor divides MaxEntryKeys for an entry that has a Resume. One release can cause hundreds
+// of those in a row, and every other request of the group waits for one of them meanwhile.
 const resumeDivisor = 8
 
 // mustDefer reports whether the entry must leave further grants and notifications to a Resume.
@@ -94,9 +95,9 @@ func (m *Machine) notifyHolders(front *queueEntry) {
 	if front.waiters == 0 {
 		return
 	}
-	// Suppose that 10,000 readers wait, and one entry has granted some of them. The rest do not wait
-	// for those leases but for a Resume. A holder that took them for contention would yield for
-	// nothing. So leave the decision to the Resume.
+	// Suppose that 10,000 readers wait, and one entry has granted some of them. The rest do not
+	// wait for those leases but for a Resume. A holder that took them for contention would yield
+	// for nothing. So leave the decision to the Resume.
 	if m.readyWaiter(front) != nil {
 		m.deferred.add(front.name)
 		return

@@ -25,7 +25,8 @@ type Credentials struct {
 // Credentials returns c.
 func (c Credentials) Credentials(context.Context) (Credentials, error) { return c, nil }
 
-// Format describes c without its private key, whatever the verb, so that a configuration can be logged.
+// Format describes c without its private key, whatever the verb, so that a configuration can be
+// logged.
 func (c Credentials) Format(f fmt.State, _ rune) {
 	_, _ = fmt.Fprintf(f, "credentials (%d certificates, %d roots)", len(c.Certificate.Certificate), len(c.Roots))
 }

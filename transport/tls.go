@@ -17,11 +17,11 @@ import (
 // Addresses and revocation lists are not checked. A certificate is trusted until it
 // expires or its CA is removed from the roots.
 //
-// Changed files are reloaded at the next handshake, and at least every 15 seconds. Open streams
-// are replaced before their certificates expire. A stream closes within a minute after the
-// peer's certificate has expired, has lost its CA or is no longer accepted by Mapper. Relative paths
-// are resolved at the first load, so a later change of the working directory has no effect. If the
-// file system blocks, handshakes wait for at most a second and then use the previous credentials.
+// Changed files are reloaded at the next handshake, and at least every 15 seconds. Open streams are
+// replaced before their certificates expire. A stream closes within a minute after the peer's
+// certificate has expired, has lost its CA or is no longer accepted by Mapper. Relative paths are
+// resolved at the first load, so a later change of the working directory has no effect. If the file
+// system blocks, handshakes wait for at most a second and then use the previous credentials.
 type TLS struct {
 	// CAFile is the path of the trusted CA certificates in PEM format. During a CA
 	// rotation, it should contain both the old and the new CA.

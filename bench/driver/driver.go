@@ -52,18 +52,20 @@ type Config struct {
 	Groups int
 	// Members is the cluster size of a Sharded driver. Zero selects three.
 	Members int
-	// ClientProcesses is the number of Palisade clients that each have a process of their own; see Loader.
+	// ClientProcesses is the number of Palisade clients that each have a process of their own; see
+	// Loader.
 	ClientProcesses int
 	// ClientPerWorker gives each worker of the clients and etcd drivers its own client, which uses
 	// the leader. The workers of ZooKeeper, Redis and PostgreSQL always have their own.
 	ClientPerWorker bool
-	// Delay is the time for which proxies hold back data between Palisade members, in each direction.
-	// Zero means no proxies.
+	// Delay is the time for which proxies hold back data between Palisade members, in each
+	// direction. Zero means no proxies.
 	Delay time.Duration
 	// LogBandwidth limits the Raft log of each Palisade member, in bytes per second. Zero means
 	// no limit.
 	LogBandwidth int
-	// TLS enables mutual TLS on all connections. Only the palisade, clients and etcd drivers support it.
+	// TLS enables mutual TLS on all connections. Only the palisade, clients and etcd drivers
+	// support it.
 	TLS bool
 }
 
@@ -120,8 +122,8 @@ type Stopper interface {
 
 // Replacer is a Cluster whose members can hand over to new processes.
 type Replacer interface {
-	// Replace starts a spare, and shuts a member down once that has replaced it. The member cannot be
-	// restarted or replaced afterwards.
+	// Replace starts a spare, and shuts a member down once that has replaced it. The member cannot
+	// be restarted or replaced afterwards.
 	Replace(ctx context.Context, member int) error
 }
 

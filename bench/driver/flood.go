@@ -151,8 +151,8 @@ func (s *floodService) operation(ctx context.Context, kind Flood, c floodClient,
 	}
 }
 
-// reattach shuts down all TCP connections of this process. Each client then dials and attaches again,
-// and its member copies and sends all its leases. reattach returns when they all work again.
+// reattach shuts down all TCP connections of this process. Each client then dials and attaches
+// again, and its member copies and sends all its leases. reattach returns when they all work again.
 func (s *floodService) reattach(ctx context.Context) error {
 	files, err := os.ReadDir("/dev/fd")
 	for _, file := range files {
@@ -198,8 +198,9 @@ func (s *floodService) repeat(ctx context.Context, operation func() error) {
 	})
 }
 
-// Count reports the operations since Start. It waits until one has succeeded. The operations of a flood
-// all start together and share the cluster, so the first can take longer than a short turn, or time out.
+// Count reports the operations since Start. It waits until one has succeeded. The operations of a
+// flood all start together and share the cluster, so the first can take longer than a short turn,
+// or time out.
 func (s *floodService) Count(_ process.Empty, result *FloodResult) error {
 	const maxWait = time.Minute // for a flood of which the system serves nothing
 	for s.completed.Load() == 0 && time.Since(s.started) < maxWait {

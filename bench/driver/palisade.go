@@ -258,7 +258,8 @@ func (c *palisadeCluster) RestartMember(ctx context.Context, i int) error {
 	return c.waitReady(ctx, i, &ReadyReply{})
 }
 
-// Replace implements Replacer. The next spare gets the member's address, so most seeds remain valid.
+// Replace implements Replacer. The next spare gets the member's address, so most seeds remain
+// valid.
 func (c *palisadeCluster) Replace(ctx context.Context, i int) error {
 	successor := len(c.nodes) + i
 	spare, err := c.spawn(c.dir, nodeName(successor), palisadeRole)

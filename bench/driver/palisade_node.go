@@ -45,7 +45,8 @@ func newPalisadeNode() process.Service { return &palisadeNode{} }
 // number identifies a node in the benchmark, from 1. The cluster knows it as the node's name.
 type number = uint64
 
-// PalisadeOpenArgs configures a node. PalisadePrevious sends it to earlier builds, so its fields keep their names and types.
+// PalisadeOpenArgs configures a node. PalisadePrevious sends it to earlier builds, so its fields
+// keep their names and types.
 type PalisadeOpenArgs struct {
 	Dir            string
 	NodeID         number

@@ -20,8 +20,8 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// This file imitates hostile clients. The library would read its responses, and leave a slow member, so they
-// write the messages of the internal package wire themselves.
+// This file imitates hostile clients. The library would read its responses, and leave a slow
+// member, so they write the messages of the internal package wire themselves.
 
 const (
 	protocolVersion = 1
@@ -84,8 +84,8 @@ func sendRequests(ctx context.Context, e *netstream.Endpoint, address string, re
 	return &wireConn{stream, statemachine.Owner(sum[:])}, err
 }
 
-// occupyConnection opens a connection that has sent a large frame, and has a session in every group and more
-// than its part of the watches. It fails if the member has not understood the requests.
+// occupyConnection opens a connection that has sent a large frame, and has a session in every group
+// and more than its part of the watches. It fails if the member has not understood the requests.
 func occupyConnection(ctx context.Context, e *netstream.Endpoint, address string) error {
 	const watches = 2 * member.DefaultMaxClientWatches / member.DefaultMaxClientConnections
 	const pingID = watches + 1
@@ -169,7 +169,8 @@ func (s *floodService) startEmptyBatches(ctx context.Context, cfg FloodConfig, c
 
 // Occupy implements MultiTenant.
 func (c *palisadeClientCluster) Occupy(ctx context.Context, i int, key string, running *sync.WaitGroup) (connections int, _ error) {
-	// Each tenant takes half of the remaining connections, so these leave one in 128 for leaveUnread.
+	// Each tenant takes half of the remaining connections, so these leave one in 128 for
+	// leaveUnread.
 	const occupiers = 7
 	address := c.members.ports.Address(i)
 	for tenant := 0; ; tenant++ {

@@ -38,10 +38,12 @@ const Tenants = 12
 // MultiTenant is a Cluster that supports the memory workloads.
 type MultiTenant interface {
 	LeaderKiller
-	// ConnectTenant returns a new client of a tenant, which is less than Tenants. seed is the index of a member.
+	// ConnectTenant returns a new client of a tenant, which is less than Tenants. seed is the index
+	// of a member.
 	ConnectTenant(ctx context.Context, tenant, seed int) (*coordinator.Coordinator, error)
-	// Occupy takes nearly all connections, sessions and watches of a member, and returns the number of connections.
-	// Until ctx ends, it keeps them, and fills the member's buffers with reads of key. It adds its goroutines to running.
+	// Occupy takes nearly all connections, sessions and watches of a member, and returns the number
+	// of connections. Until ctx ends, it keeps them, and fills the member's buffers with reads of
+	// key. It adds its goroutines to running.
 	Occupy(ctx context.Context, member int, key string, running *sync.WaitGroup) (connections int, err error)
 }
 

@@ -19,7 +19,8 @@ const (
 	// renewalInterval is how often a Palisade client renews.
 	renewalInterval = driver.TTL / 4
 	connectTimeout  = 2 * time.Minute
-	// maxStarting limits the clients that connect at once, because they share the cores of one machine.
+	// maxStarting limits the clients that connect at once, because they share the cores of one
+	// machine.
 	maxStarting = 8
 
 	// The overload workloads find the peak with peakWorkers for each client. They then start pairs
@@ -68,7 +69,8 @@ func withHolders(name, description string, count int, measure func(*holders, con
 		Exclusive:   true,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			h := &holders{trial: t, cluster: t.Cluster.(driver.ClientServer), values: Values{}}
-			// A collection in this process delays all clients at once, which separate processes would not see.
+			// A collection in this process delays all clients at once, which separate processes
+			// would not see.
 			defer debug.SetGCPercent(debug.SetGCPercent(300))
 			defer h.close()
 			if err := h.connect(ctx, min(count, t.Holders)); err != nil {
@@ -175,9 +177,9 @@ func (v Values) setPeakMemory(m Metric, c driver.Cluster) error {
 	return nil
 }
 
-// restartMembers kills the leader and keeps it down for Trial.Idle, and then restarts each member in
-// turn. If the system has handovers, a spare replaces each member instead.
-// At the end it waits as long again, so that a lease that is no longer renewed can end.
+// restartMembers kills the leader and keeps it down for Trial.Idle, and then restarts each member
+// in turn. If the system has handovers, a spare replaces each member instead. At the end it waits
+// as long again, so that a lease that is no longer renewed can end.
 func (h *holders) restartMembers(ctx context.Context) error {
 	c := h.cluster
 	leader, err := c.Leader(ctx, "holders/0")
@@ -231,7 +233,8 @@ func (o overloadOf) measure(h *holders, ctx context.Context) error {
 }
 
 // measureOverload compares the peak rate with that under overload. The overload lasts for
-// Trial.Idle twice. Only the second period counts, because the queues are still filling in the first.
+// Trial.Idle twice. Only the second period counts, because the queues are still filling in the
+// first.
 func (h *holders) measureOverload(ctx context.Context, o overloadOf) error {
 	var started, completed atomic.Int64
 	pair := func(ctx context.Context) {

@@ -25,13 +25,15 @@ var (
 const (
 	// memoryWorkers is the number of goroutines that take minimum holds.
 	memoryWorkers = 256
-	// churnRequests is how many requests of 1 KiB make every replica save a snapshot and truncate its log.
+	// churnRequests is how many requests of 1 KiB make every replica save a snapshot and truncate
+	// its log.
 	churnRequests = 100_000
 	// sharedKey is the key of the first holds, so that a read of it has a large result.
 	sharedKey = "memory/shared"
 )
 
-// memoryWorkloads returns the workloads in which clients use as much of the members' memory as the default limits allow.
+// memoryWorkloads returns the workloads in which clients use as much of the members' memory as the
+// default limits allow.
 func memoryWorkloads() []Workload {
 	return []Workload{
 		withFullQuotas("memory-holds", "one client fills its quota with minimum holds that have 1 KiB of metadata", 1, false),
@@ -106,7 +108,8 @@ func (r *memoryRun) hold(ctx context.Context, tenant int, key string) error {
 	return lease.ReleaseAsync()
 }
 
-// holdUntilRefused takes minimum holds until about the given number of requests have exceeded the quota.
+// holdUntilRefused takes minimum holds until about the given number of requests have exceeded the
+// quota.
 func (r *memoryRun) holdUntilRefused(ctx context.Context, tenant, refusals int) error {
 	errs := make([]error, memoryWorkers)
 	concurrently(memoryWorkers, func(i int) {

@@ -127,7 +127,8 @@ func noisyValues(r loadgen.Result) Values {
 	return v
 }
 
-// timeFirstLock returns how long a new client takes to connect and get a lock. It fails after a minute.
+// timeFirstLock returns how long a new client takes to connect and get a lock. It fails after a
+// minute.
 func timeFirstLock(ctx context.Context, c driver.Sharer, key string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()

@@ -59,14 +59,15 @@ func idle(groups int) Workload {
 }
 
 const (
-	// leaseHolders is the number of client processes that hold the leases of the capacity workloads. One
-	// process may have only 65,536 requests in each group.
+	// leaseHolders is the number of client processes that hold the leases of the capacity
+	// workloads. One process may have only 65,536 requests in each group.
 	leaseHolders = 6
 	// leaseTTL lets them keep their leases while all members restart.
 	leaseTTL = time.Minute
 )
 
-// leases measures memory use, restart time and renewal traffic with many leases. It fails if one is lost.
+// leases measures memory use, restart time and renewal traffic with many leases. It fails if one is
+// lost.
 func leases() Workload {
 	return Workload{
 		Name:            "leases",
@@ -131,8 +132,8 @@ func (r *leaseRun) fill(ctx context.Context, n int) error {
 // leasePrefix returns the prefix of the keys that a holder acquires.
 func leasePrefix(holder int) string { return fmt.Sprintf("leases/%d", holder) }
 
-// totals returns the total heap of the members, and the total heap and batches of the holders. It fails if
-// any of them lacks a lease.
+// totals returns the total heap of the members, and the total heap and batches of the holders. It
+// fails if any of them lacks a lease.
 func (r *leaseRun) totals(ctx context.Context) (members, holders driver.Stats, _ error) {
 	ofHolders, err1 := r.cluster.ClientStats(ctx)
 	ofMembers, err2 := r.cluster.Stats(ctx)

@@ -12,7 +12,8 @@ import (
 	"github.com/palisade-go/palisade/bench/driver"
 )
 
-// fakeLoader reports synthetic memory use. A lease takes 100 bytes per replica and 40 on its holder.
+// fakeLoader reports synthetic memory use. A lease takes 100 bytes per replica and 40 on its
+// holder.
 type fakeLoader struct {
 	*fakeCluster
 	leases        atomic.Int64

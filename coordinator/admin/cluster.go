@@ -27,8 +27,8 @@ func Describe(ctx context.Context, c *coordinator.Coordinator) (Cluster, error) 
 	return clusterInfo(bridge.AdminOf(c).ClusterName(), status, stale), nil
 }
 
-// DescribeLocal returns a member's last known state of the cluster, which is always marked Stale. It
-// performs no I/O and may be called after Close. On a client, it returns the zero value.
+// DescribeLocal returns a member's last known state of the cluster, which is always marked Stale.
+// It performs no I/O and may be called after Close. On a client, it returns the zero value.
 func DescribeLocal(c *coordinator.Coordinator) Cluster {
 	status, ok := bridge.AdminOf(c).DescribeLocal()
 	if !ok {
@@ -45,8 +45,8 @@ type Cluster struct {
 	Version uint64 // increases with every change to the members or replicas
 	// Stale reports that a quorum has not confirmed this information.
 	Stale bool
-	// Outage says what the cluster has lost, which addresses do not answer, and when locks return. It is
-	// empty unless the member finds that a group lacks a majority of its data.
+	// Outage says what the cluster has lost, which addresses do not answer, and when locks return.
+	// It is empty unless the member finds that a group lacks a majority of its data.
 	Outage string
 
 	// Generation starts at 0 and rises with each recovery.
@@ -71,13 +71,14 @@ type Cluster struct {
 	AutoRepair AutoRepair
 
 	// Warnings lists conditions that do not affect the cluster now, but would make a later failure
-	// worse. Each is one line of text that says what to do. The wording may change.
-	// What would block a recovery appears after two to three minutes, so that a rollout causes none.
+	// worse. Each is one line of text that says what to do. The wording may change. What would
+	// block a recovery appears after two to three minutes, so that a rollout causes none.
 	Warnings []string
 }
 
-// Label returns the text by which people know a member or spare. That is its name, followed by "#" and its
-// ID if another process has the same name, or if the name is a number. For a node that is not listed, it is the ID.
+// Label returns the text by which people know a member or spare. That is its name, followed by "#"
+// and its ID if another process has the same name, or if the name is a number. For a node that is
+// not listed, it is the ID.
 func (c Cluster) Label(id coordinator.NodeID) string {
 	all := slices.Concat(c.Members, c.Spares)
 	i := slices.IndexFunc(all, func(m Member) bool { return m.ID == id })
@@ -134,7 +135,8 @@ type Member struct {
 	Address string
 	Zone    string // member.Config.Zone, as last reported
 	State   MemberState
-	// Exchange says which spare is replacing the member and why, or is empty. The wording may change.
+	// Exchange says which spare is replacing the member and why, or is empty. The wording may
+	// change.
 	Exchange string
 	// Problem is empty if the member is reachable, has its data directory,
 	// and has no stalled replica. Otherwise it describes the most serious
@@ -170,8 +172,8 @@ type Group struct {
 // leases: more than half of Voters.
 func (g Group) Quorum() int { return catalog.Quorum(len(g.Voters)) }
 
-// Lag describes a replica that has been behind its leader, or has not responded to it, for about two
-// election timeouts.
+// Lag describes a replica that has been behind its leader, or has not responded to it, for about
+// two election timeouts.
 type Lag struct {
 	Node  coordinator.NodeID
 	Label string // of Node; see Cluster.Label

@@ -34,8 +34,8 @@ type Diagnosis struct {
 }
 
 // Diagnose returns the health of the cluster, as the dashboard shows it. If c is Stale, that is the
-// view of one member, which may be cut off from a healthy cluster. A result of [Describe] is stale only if group 1
-// has not responded, so palisadectl status counts that as Unavailable too.
+// view of one member, which may be cut off from a healthy cluster. A result of [Describe] is stale
+// only if group 1 has not responded, so palisadectl status counts that as Unavailable too.
 func (c Cluster) Diagnose() Diagnosis {
 	if c.Outage != "" {
 		return parseDiagnosis(Unavailable, c.Outage)
@@ -109,7 +109,8 @@ func (c Cluster) describeTolerance() string {
 	return "every group has a quorum, and would keep it if one more member failed"
 }
 
-// quorumProblem names the groups that have no quorum and their voters that have a problem, or returns "".
+// quorumProblem names the groups that have no quorum and their voters that have a problem, or
+// returns "".
 func (c Cluster) quorumProblem() string {
 	var groups []int
 	var voters []coordinator.NodeID

@@ -22,13 +22,15 @@ const pollInterval = 500 * time.Millisecond
 
 // RecoveryOptions permits a recovery that [PlanRecovery] would otherwise refuse.
 type RecoveryOptions struct {
-	// Stopped lists host:port addresses of the seeds at which no process will run with its old data again. The
-	// recovery then needs no answer from them. It may also have a seed that no longer resolves, or the address of
-	// a process whose storage has failed. If a majority of the members does run there, a key can have two holders.
+	// Stopped lists host:port addresses of the seeds at which no process will run with its old data
+	// again. The recovery then needs no answer from them. It may also have a seed that no longer
+	// resolves, or the address of a process whose storage has failed. If a majority of the members
+	// does run there, a key can have two holders.
 	Stopped []string
 
-	// Replace recovers a cluster although every group has a majority of its data. Use it to apply new values of
-	// Groups, Replicas, MaxTTL or Size, after all processes have been restarted with them.
+	// Replace recovers a cluster although every group has a majority of its data. Use it to apply
+	// new values of Groups, Replicas, MaxTTL or Size, after all processes have been restarted with
+	// them.
 	Replace bool
 }
 
@@ -42,7 +44,8 @@ type RecoveryProcess struct {
 type RecoveryPlan struct {
 	// Processes are those that have answered. The new cluster chooses its members from them.
 	Processes []RecoveryProcess
-	// Missing are the old members that have not answered with their data. One that returns later becomes a spare.
+	// Missing are the old members that have not answered with their data. One that returns later
+	// becomes a spare.
 	Missing []RecoveryProcess
 
 	// Generation is that of the new cluster. It is 0 if no process remembers an earlier one.
@@ -52,8 +55,9 @@ type RecoveryPlan struct {
 	Groups   int
 	Replicas int // 0 means every member, up to 7
 	MaxTTL   time.Duration
-	// Wait is how long the new cluster will grant no locks: 1.05 × the highest MaxTTL that a process
-	// remembers or is configured with, or the unfinished wait of an earlier recovery if that is longer.
+	// Wait is how long the new cluster will grant no locks: 1.05 × the highest MaxTTL that a
+	// process remembers or is configured with, or the unfinished wait of an earlier recovery if
+	// that is longer.
 	Wait time.Duration
 
 	// Resumed reports that this recovery has already begun.
@@ -64,13 +68,15 @@ type RecoveryPlan struct {
 	order       *catalog.Order // nil if only the wait remains
 }
 
-// PlanRecovery asks the processes for their states, and returns a plan for them. It changes nothing. c is a
-// member, or a client with an admin certificate, and need not be ready. PlanRecovery asks at c's seeds,
-// and at every address that a process finds in its own. It waits about 5 seconds for those that do not respond.
+// PlanRecovery asks the processes for their states, and returns a plan for them. It changes
+// nothing. c is a member, or a client with an admin certificate, and need not be ready.
+// PlanRecovery asks at c's seeds, and at every address that a process finds in its own. It waits
+// about 5 seconds for those that do not respond.
 //
 // Errors:
-//   - [ErrUnsafeChange]: an address neither answers nor is in opts.Stopped, fewer than member.Config.Size
-//     processes run, their settings differ, the storage of one has failed, or the recovery needs opts.Replace.
+//   - [ErrUnsafeChange]: an address neither answers nor is in opts.Stopped, fewer than
+//     member.Config.Size processes run, their settings differ, the storage of one has failed, or
+//     the recovery needs opts.Replace.
 //   - [coordinator.ErrInvalid]: opts is invalid.
 //   - [coordinator.ErrPermissionDenied]: the processes reject c's certificate.
 //   - [coordinator.ErrUnavailable]: no process answers.
@@ -127,13 +133,13 @@ func ask(ctx context.Context, c *coordinator.Coordinator, order *catalog.Order) 
 	return round, fmt.Errorf("%w: no process answers: %w", coordinator.ErrUnavailable, err)
 }
 
-// Execute carries out the plan, and blocks until the new cluster grants locks. If progress is not nil,
-// Execute calls it with a sentence whenever what it waits for changes.
+// Execute carries out the plan, and blocks until the new cluster grants locks. If progress is not
+// nil, Execute calls it with a sentence whenever what it waits for changes.
 //
-// The cluster may have healed since the plan was made, so Execute first repeats the checks of [PlanRecovery],
-// and returns its errors. Once one process has received the order, the others learn of it, and the
-// recovery finishes even if ctx is done. To follow it again, call PlanRecovery and Execute again. A plan
-// never ends a cluster that has started after it was made.
+// The cluster may have healed since the plan was made, so Execute first repeats the checks of
+// [PlanRecovery], and returns its errors. Once one process has received the order, the others learn
+// of it, and the recovery finishes even if ctx is done. To follow it again, call PlanRecovery and
+// Execute again. A plan never ends a cluster that has started after it was made.
 func (p *RecoveryPlan) Execute(ctx context.Context, progress func(string)) error {
 	if p == nil || p.coordinator == nil {
 		return fmt.Errorf("%w: the plan is not a result of PlanRecovery", coordinator.ErrInvalid)

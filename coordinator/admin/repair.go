@@ -28,9 +28,11 @@ type RepairAction string
 
 // The actions.
 const (
-	// RepairReplace rebuilds a member in a new store, because its previous one was corrupt or rolled back.
+	// RepairReplace rebuilds a member in a new store, because its previous one was corrupt or
+	// rolled back.
 	RepairReplace RepairAction = "replace"
-	// RepairExchange replaces a member that is unreachable, has failed or does not catch up with a spare.
+	// RepairExchange replaces a member that is unreachable, has failed or does not catch up with a
+	// spare.
 	RepairExchange RepairAction = "exchange"
 	// RepairHandover replaces a member that is stopping, was removed or shares its zone with
 	// another. It is routine.

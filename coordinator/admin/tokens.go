@@ -17,15 +17,15 @@ type RaiseOptions struct {
 }
 
 // RaiseTokens makes all later requests get tokens above the given one. Use it if guards reject new
-// leases because their fences come from another cluster, such as the one before a recovery or rebuild.
-// A raise cannot be undone. First check that only one lock key protects the resource. If no cluster
-// issued the token, reset the fence instead.
+// leases because their fences come from another cluster, such as the one before a recovery or
+// rebuild. A raise cannot be undone. First check that only one lock key protects the resource. If
+// no cluster issued the token, reset the fence instead.
 //
 // It ends no lease. Leases and waiting requests keep their lower tokens, so their
 // holders must acquire again. It has no effect on a group whose counter is as high already.
 //
-// RaiseTokens blocks until every group has committed the change, or ctx is done. After an error, some
-// groups may have been raised, and the call can be repeated. Errors:
+// RaiseTokens blocks until every group has committed the change, or ctx is done. After an error,
+// some groups may have been raised, and the call can be repeated. Errors:
 //   - [coordinator.ErrInvalid]: above is zero or exceeds 2^52, or it needs opts.Force.
 //   - [coordinator.ErrPermissionDenied]: c is a client without an admin certificate.
 //   - [coordinator.ErrUnavailable]: a group did not respond.

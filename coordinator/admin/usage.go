@@ -26,30 +26,33 @@ type Usage struct {
 
 	Leases  int
 	Waiters int
-	// Delays counts the detached locks, and the ended leases whose minimum hold or lock-delay still keeps a key locked.
+	// Delays counts the detached locks, and the ended leases whose minimum hold or lock-delay still
+	// keeps a key locked.
 	Delays int
-	// Bytes is what counts toward member.ClientLimits.MaxBytes. For a member, that is only its delays.
+	// Bytes is what counts toward member.ClientLimits.MaxBytes. For a member, that is only its
+	// delays.
 	Bytes int64
 
-	// SessionShare and ByteShare are the used parts of the quotas of Sessions and Bytes, from 0 to 1.
-	// Each group has its own quotas, and these are the highest values of any group. Near 1, requests
-	// fail with [coordinator.ErrQueueFull]. SessionShare is 0 for a member.
+	// SessionShare and ByteShare are the used parts of the quotas of Sessions and Bytes, from 0
+	// to 1. Each group has its own quotas, and these are the highest values of any group. Near 1,
+	// requests fail with [coordinator.ErrQueueFull]. SessionShare is 0 for a member.
 	SessionShare float64
 	ByteShare    float64
 
-	// Connections and Watches count what clients have open on the members that responded. They are 0
-	// for a member.
+	// Connections and Watches count what clients have open on the members that responded. They are
+	// 0 for a member.
 	Connections int
 	Watches     int
 }
 
-// Clients returns the usage of each tenant that has a session, a delay or a connection, sorted by name.
-// The members that have leases, waiters or delays follow. Only members and clients with an admin
-// certificate may call it; others get [coordinator.ErrPermissionDenied].
+// Clients returns the usage of each tenant that has a session, a delay or a connection, sorted by
+// name. The members that have leases, waiters or delays follow. Only members and clients with an
+// admin certificate may call it; others get [coordinator.ErrPermissionDenied].
 //
-// It needs a quorum in every group, and otherwise returns [coordinator.ErrUnavailable] after the same
-// time as [coordinator.Coordinator.Inspect]. It also asks every member for its connections, and leaves
-// out one that has not responded within 3 election timeouts, or half of the time until ctx's deadline.
+// It needs a quorum in every group, and otherwise returns [coordinator.ErrUnavailable] after the
+// same time as [coordinator.Coordinator.Inspect]. It also asks every member for its connections,
+// and leaves out one that has not responded within 3 election timeouts, or half of the time until
+// ctx's deadline.
 //
 // The read is not atomic: groups and members are read at different times. The cost depends on
 // the number of tenants and connections, and not on that of leases.

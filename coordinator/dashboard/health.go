@@ -12,8 +12,9 @@ import (
 const notOpen = "not open yet: if this lasts, look in the program's log for an error from `Open` or `Connect`, " +
 	"and check that the dashboard is among its `Observers`"
 
-// health is what a process knows about its ability to take locks. The dashboard draws no conclusions
-// of its own. It shows the errors of the probes, and the diagnosis of palisadectl status.
+// health is what a process knows about its ability to take locks. The dashboard draws no
+// conclusions of its own. It shows the errors of the probes, and the diagnosis of palisadectl
+// status.
 type health struct {
 	status coordinator.Status
 	member coordinator.MemberStatus // zero on a client

@@ -12,7 +12,8 @@ const (
 	// maxWaiting is the number of further requests that wait for their turn.
 	maxWaiting = 256
 	// writeTimeout limits the time for sending a page. A page is in memory until it is sent, so
-	// that time counts against maxRunning. Clients that do not read would otherwise block the dashboard.
+	// that time counts against maxRunning. Clients that do not read would otherwise block the
+	// dashboard.
 	writeTimeout = 10 * time.Second
 )
 

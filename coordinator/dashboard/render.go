@@ -39,7 +39,8 @@ func (v overview) Leaderless(keys keyRows) bool {
 	})
 }
 
-// Label returns the admin.Cluster.Label of a node. A client has no admin.Cluster, but knows the names of its peers.
+// Label returns the admin.Cluster.Label of a node. A client has no admin.Cluster, but knows the
+// names of its peers.
 func (v overview) Label(id coordinator.NodeID) string {
 	i := slices.IndexFunc(v.Peers, func(p peerView) bool { return p.ID == uint64(id) && p.Name != "" })
 	if v.cluster.Size == 0 && i >= 0 {

@@ -248,8 +248,8 @@ type deadlockStep struct {
 	Blocker string `json:"blocker"`
 }
 
-// hotKey holds lower bounds for the last 10 to 20 minutes. A process with replicas reports the requests
-// of all processes in those groups. Any other reports its own wait time.
+// hotKey holds lower bounds for the last 10 to 20 minutes. A process with replicas reports the
+// requests of all processes in those groups. Any other reports its own wait time.
 type hotKey struct {
 	Key      string  `json:"key"`
 	Waited   float64 `json:"waited_seconds,omitempty"`

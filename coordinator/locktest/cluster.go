@@ -49,9 +49,9 @@ type Cluster struct {
 	nodes []*Node // members and clients, indexed by ID-1
 }
 
-// New starts a cluster of 1, or 3 to 64, members in temporary directories. It
-// blocks until [coordinator.Coordinator.Ready] succeeds on every member, and fails the test if that
-// takes more than two minutes. Call it in a [testing/synctest] bubble to run the cluster in virtual time.
+// New starts a cluster of 1, or 3 to 64, members in temporary directories. It blocks until
+// [coordinator.Coordinator.Ready] succeeds on every member, and fails the test if that takes more
+// than two minutes. Call it in a [testing/synctest] bubble to run the cluster in virtual time.
 //
 // When the test ends, the cluster kills its remaining nodes. The test fails if a
 // node does not stop or leaks goroutines.
@@ -169,8 +169,9 @@ func (c *Cluster) open() {
 	if err := c.WaitReady(ctx); err != nil {
 		c.t.Fatalf("locktest: cluster not ready: %v", err)
 	}
-	// WaitReady also succeeds for a member that takes locks through the others because its own replicas
-	// are still starting. A test that then checked the member's readiness probe would fail by chance.
+	// WaitReady also succeeds for a member that takes locks through the others because its own
+	// replicas are still starting. A test that then checked the member's readiness probe would fail
+	// by chance.
 	for _, n := range c.nodes {
 		if err := n.waitUntil(ctx, (*coordinator.Coordinator).Ready); err != nil {
 			c.t.Fatalf("%v", err)
@@ -235,8 +236,8 @@ func (c *Cluster) Node(i int) *Node {
 // Nodes returns all nodes except for clients, ordered by ID. It includes the spares.
 func (c *Cluster) Nodes() []*Node { return slices.DeleteFunc(c.all(), (*Node).IsClient) }
 
-// AddNode starts a spare with the next unused ID and an empty data directory. It becomes a member when another
-// stops or fails, or after admin.Resize or admin.RemoveMember; see [Node.WaitVoter].
+// AddNode starts a spare with the next unused ID and an empty data directory. It becomes a member
+// when another stops or fails, or after admin.Resize or admin.RemoveMember; see [Node.WaitVoter].
 // Like [Node.Restart], it applies the changes and does not wait until the node is ready.
 func (c *Cluster) AddNode(changes ...func(*member.Config)) *Node {
 	c.t.Helper()
@@ -267,8 +268,8 @@ func (c *Cluster) seeds() (addresses []string) {
 // The changes apply to every start of the client. They receive a ClientConfig in which only
 // Cluster, Seeds, Instance, TLS and Logger are set.
 //
-// The client acts as if it had a client certificate for its ClientConfig.Name. It is thus subject to the policy
-// of that name; see member.Config.PolicyFile.
+// The client acts as if it had a client certificate for its ClientConfig.Name. It is thus subject
+// to the policy of that name; see member.Config.PolicyFile.
 func (c *Cluster) AddClient(changes ...func(*coordinator.ClientConfig)) *Node {
 	c.t.Helper()
 	n := c.add(&Node{client: true, notAdmin: true, clientChanges: changes})
@@ -355,8 +356,9 @@ func WithSeed(seed int64) Option { return func(o *options) { o.cluster.Seed = se
 // WithConfig calls change before every start of a member. Multiple WithConfig
 // options are applied in order.
 //
-// change receives a Config in which only Dir, Cluster, Seeds, Advertise, Size, TLS, Logger and Storage
-// are set. Storage is Persistent. With Ephemeral, New waits for 63 seconds, as a new cluster does in production.
+// change receives a Config in which only Dir, Cluster, Seeds, Advertise, Size, TLS, Logger and
+// Storage are set. Storage is Persistent. With Ephemeral, New waits for 63 seconds, as a new
+// cluster does in production.
 func WithConfig(change func(node int, cfg *member.Config)) Option {
 	return func(o *options) { o.cluster.Configure = append(o.cluster.Configure, change) }
 }

@@ -21,8 +21,8 @@
 //		})
 //	}
 //
-// The package example is a complete version of this test. There is no fake
-// Coordinator. For unit tests, use a cluster of one node, which has the same timeouts as a larger one.
+// The package example is a complete version of this test. There is no fake Coordinator. For unit
+// tests, use a cluster of one node, which has the same timeouts as a larger one.
 //
 // # Tokens and loss of data
 //

@@ -112,8 +112,8 @@ const transferRetry = member.DefaultElectionTimeout / 2
 // be one of its voters. It retries until that node is the leader, and returns an
 // error if ctx is done first.
 //
-// Members normally give all their groups one leader, which would undo the move. After the first call, they
-// no longer do.
+// Members normally give all their groups one leader, which would undo the move. After the first
+// call, they no longer do.
 func (c *Cluster) MoveLeader(ctx context.Context, key string, to int) error {
 	c.t.Helper()
 	c.Node(to)

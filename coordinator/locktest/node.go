@@ -48,8 +48,8 @@ type instance struct {
 	*testcluster.Process
 }
 
-// ID returns the node's number in the Cluster. A member or spare has it as its node ID, in place of a
-// random one, even after Wipe. Its name is "node-" and the number.
+// ID returns the node's number in the Cluster. A member or spare has it as its node ID, in place of
+// a random one, even after Wipe. Its name is "node-" and the number.
 func (n *Node) ID() int { return n.id }
 
 // IsClient reports whether the node was created by AddClient.
@@ -109,9 +109,10 @@ func (n *Node) WaitReady(ctx context.Context) error {
 	})
 }
 
-// WaitVoter blocks until the node is a member whose replicas all vote and have caught up, and the replicas
-// that they replace have been removed. A test may then stop another member. Call it after Restart, or after
-// a change that makes a spare a member. If ctx is done first, the error wraps ctx.Err() and says what is missing.
+// WaitVoter blocks until the node is a member whose replicas all vote and have caught up, and the
+// replicas that they replace have been removed. A test may then stop another member. Call it after
+// Restart, or after a change that makes a spare a member. If ctx is done first, the error wraps
+// ctx.Err() and says what is missing.
 func (n *Node) WaitVoter(ctx context.Context) error {
 	return n.waitUntil(ctx, func(c *coordinator.Coordinator) error {
 		if err := c.Ready(); err != nil {

@@ -61,9 +61,9 @@ type Options struct {
 	LinesPerMinute int
 }
 
-// New returns an observer that writes to logger, or to [slog.Default] if that is nil. A slow handler causes events to
-// be dropped and counted; it never delays lock operations. Nodes that share the
-// observer also share its rate limits.
+// New returns an observer that writes to logger, or to [slog.Default] if that is nil. A slow
+// handler causes events to be dropped and counted; it never delays lock operations. Nodes that
+// share the observer also share its rate limits.
 func New(logger *slog.Logger, o Options) coordinator.Observer {
 	if o.LinesPerMinute <= 0 {
 		o.LinesPerMinute = DefaultLinesPerMinute

@@ -38,9 +38,11 @@ type Storage string
 
 // The kinds of storage.
 const (
-	// Ephemeral is a directory that is deleted when its process is replaced, such as an emptyDir volume.
+	// Ephemeral is a directory that is deleted when its process is replaced, such as an emptyDir
+	// volume.
 	Ephemeral Storage = "ephemeral"
-	// Persistent is a directory that the next process gets back, such as one on a machine's disk or a persistent volume.
+	// Persistent is a directory that the next process gets back, such as one on a machine's disk or
+	// a persistent volume.
 	Persistent Storage = "persistent"
 )
 
@@ -62,26 +64,26 @@ const (
 // members of a new cluster. Afterwards, members use the values that the cluster has stored. Only a
 // recovery changes the first three; see package admin.
 type Config struct {
-	// Development runs a cluster of one, without a network, for a program that you restart and debug
-	// on your own machine. Never set it in production: its locks exclude no other process.
+	// Development runs a cluster of one, without a network, for a program that you restart and
+	// debug on your own machine. Never set it in production: its locks exclude no other process.
 	//
-	// Each start uses a new directory under os.TempDir and deletes those of stopped processes, so no
-	// key stays locked after a restart. Tokens follow the clock, so guards still accept the writes.
-	// Every lease has a TTL of about 24 hours, and so outlasts a breakpoint. A TTL that production
-	// would reject is still an error.
+	// Each start uses a new directory under os.TempDir and deletes those of stopped processes, so
+	// no key stays locked after a restart. Tokens follow the clock, so guards still accept the
+	// writes. Every lease has a TTL of about 24 hours, and so outlasts a breakpoint. A TTL that
+	// production would reject is still an error.
 	//
 	// Open logs a warning. It fails if Dir, Storage, Seeds, a certificate or a Size above 1 is set.
 	Development bool
 
-	// Dir is the data directory, which should be on a local disk. Open
-	// creates it if necessary and locks it. The application may keep its own files there: Palisade
-	// changes only entries whose names begin with "palisade." or "palisade-". Open resolves a relative path once, so
-	// a later change of the working directory has no effect. Never start a node from
-	// a copy or a backup of a data directory.
+	// Dir is the data directory, which should be on a local disk. Open creates it if necessary and
+	// locks it. The application may keep its own files there: Palisade changes only entries whose
+	// names begin with "palisade." or "palisade-". Open resolves a relative path once, so a later
+	// change of the working directory has no effect. Never start a node from a copy or a backup of
+	// a data directory.
 	Dir string
 
-	// Storage says whether Dir outlives the process, which decides what happens when most members have lost
-	// their data. It is required with Seeds. Without them, the default is Persistent.
+	// Storage says whether Dir outlives the process, which decides what happens when most members
+	// have lost their data. It is required with Seeds. Without them, the default is Persistent.
 	//
 	// With [Persistent], the cluster waits for its data to return, or for `palisadectl recover`.
 	//
@@ -94,30 +96,31 @@ type Config struct {
 	// underscores and dots. A dot cannot be first, last or next to another dot.
 	Cluster string
 
-	// Seeds are the host:port addresses at which this process finds the others. A name may resolve to many
-	// addresses, as that of a headless Service does. Together they must lead to every process that has this
-	// configuration, ready or not, and not through a load balancer.
+	// Seeds are the host:port addresses at which this process finds the others. A name may resolve
+	// to many addresses, as that of a headless Service does. Together they must lead to every
+	// process that has this configuration, ready or not, and not through a load balancer.
 	//
-	// The first Size processes become members, and any others spares. A spare takes locks through the members,
-	// and replaces one that stops, fails or becomes unreachable. A new cluster starts only when every address
-	// answers, and none of those processes has been part of a cluster.
+	// The first Size processes become members, and any others spares. A spare takes locks through
+	// the members, and replaces one that stops, fails or becomes unreachable. A new cluster starts
+	// only when every address answers, and none of those processes has been part of a cluster.
 	//
-	// Without Seeds, Size must be 1, and the node does not use the network. To serve clients from a single
-	// member, or to add members later, list its own address and set TLS.
+	// Without Seeds, Size must be 1, and the node does not use the network. To serve clients from a
+	// single member, or to add members later, list its own address and set TLS.
 	Seeds []string
 
-	// Name identifies the process in the cluster's status and as a holder: up to 63 letters, digits, '.', '_'
-	// or '-'. It need not be unique, and may change. The default is the first label of the host name.
+	// Name identifies the process in the cluster's status and as a holder: up to 63 letters,
+	// digits, '.', '_' or '-'. It need not be unique, and may change. The default is the first
+	// label of the host name.
 	Name string
 
-	// ReplaceAfter is how long a member must be unreachable before a spare replaces it: at least
-	// 5 election timeouts. The cluster uses the highest value among its running members. The default is
-	// 30 seconds, or that minimum if it is longer.
+	// ReplaceAfter is how long a member must be unreachable before a spare replaces it: at least 5
+	// election timeouts. The cluster uses the highest value among its running members. The default
+	// is 30 seconds, or that minimum if it is longer.
 	ReplaceAfter time.Duration
 
-	// Size is the number of members with which a new cluster starts: 1, or 3 to 64. The default is 3.
-	// A size above 1 must be a multiple of Replicas. If Replicas is 0, a size above 7 must be a multiple of 7.
-	// Later, admin.Resize changes it, and only a recovery returns it to 1.
+	// Size is the number of members with which a new cluster starts: 1, or 3 to 64. The default
+	// is 3. A size above 1 must be a multiple of Replicas. If Replicas is 0, a size above 7 must be
+	// a multiple of 7. Later, admin.Resize changes it, and only a recovery returns it to 1.
 	Size int
 
 	// TLS configures mutual authentication with peers and clients. For local
@@ -125,13 +128,15 @@ type Config struct {
 	// can then impersonate a node.
 	TLS transport.TLS
 
-	// Listen is the host:port to listen on. The default is the port of Advertise, or else of the first seed,
-	// on all interfaces. If Advertise is a loopback address, the default is that address.
+	// Listen is the host:port to listen on. The default is the port of Advertise, or else of the
+	// first seed, on all interfaces. If Advertise is a loopback address, the default is that
+	// address.
 	Listen string
 
 	// Advertise is the host:port that this member gives to its peers and clients. The default is
-	// Listen if that has a host, or else the seed's address at which the process reaches itself, or else its
-	// local address towards another process. Set it if none of these works, for example behind NAT.
+	// Listen if that has a host, or else the seed's address at which the process reaches itself, or
+	// else its local address towards another process. Set it if none of these works, for example
+	// behind NAT.
 	Advertise string
 
 	// Groups is the number of Raft groups that keys are sharded over, from 1 to
@@ -139,20 +144,21 @@ type Config struct {
 	// The default is 4.
 	Groups int
 
-	// Replicas is the number of members that store each group: 3, 5 or 7. A group tolerates
-	// the failure of fewer than half of them. The members form disjoint sets of this size, and each set
+	// Replicas is the number of members that store each group: 3, 5 or 7. A group tolerates the
+	// failure of fewer than half of them. The members form disjoint sets of this size, and each set
 	// stores its share of the groups. The default, 0, uses every member, up to 7.
 	Replicas int
 
-	// Zone names the failure domain of this process, such as its machine, rack or availability zone:
-	// up to 253 letters, digits, '.', '_' or '-'. The cluster divides the members of each zone evenly
-	// among the sets that store the groups. If the loss of one zone would stop a group,
+	// Zone names the failure domain of this process, such as its machine, rack or availability
+	// zone: up to 253 letters, digits, '.', '_' or '-'. The cluster divides the members of each
+	// zone evenly among the sets that store the groups. If the loss of one zone would stop a group,
 	// admin.Describe warns, and a spare in a zone without a member takes over. Zone may change at a
 	// restart. A member without one, the default, counts as a zone of its own.
 	Zone string
 
-	// MaxTTL is the longest that the TTL and the lock-delay of a request may be together, up to 24 hours.
-	// Leases are renewed, so it does not limit how long a lock is held. The default is 1 minute.
+	// MaxTTL is the longest that the TTL and the lock-delay of a request may be together, up to 24
+	// hours. Leases are renewed, so it does not limit how long a lock is held. The default is 1
+	// minute.
 	//
 	// Set it before the first start, because raising it later ends all leases. Before you lower it,
 	// end the leases that have a longer TTL. See "Maximum TTL" in docs/configuration.md.
@@ -162,11 +168,11 @@ type Config struct {
 	// 4 × ElectionTimeout to MaxTTL. The default is 15 seconds.
 	TTL time.Duration
 
-	// ElectionTimeout sets how soon the members replace a leader that has stopped responding. Shorter
-	// values use more CPU and can cause needless elections on slow disks.
+	// ElectionTimeout sets how soon the members replace a leader that has stopped responding.
+	// Shorter values use more CPU and can cause needless elections on slow disks.
 	//
-	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all members. The default
-	// is 1 second. See "Election timeout" in docs/configuration.md.
+	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all members. The
+	// default is 1 second. See "Election timeout" in docs/configuration.md.
 	ElectionTimeout time.Duration
 
 	// Limits bounds the size and number of requests.
@@ -175,9 +181,10 @@ type Config struct {
 	// ClientLimits bounds the resources that clients can use on the members.
 	ClientLimits ClientLimits
 
-	// PolicyFile is the path of a JSON file, of at most 1 MiB, that restricts clients by the name in their
-	// certificates. Give all processes the same contents. Without it, any client may use any key.
-	// Members and admins are never restricted, and with transport.Insecure every client is an admin.
+	// PolicyFile is the path of a JSON file, of at most 1 MiB, that restricts clients by the name
+	// in their certificates. Give all processes the same contents. Without it, any client may use
+	// any key. Members and admins are never restricted, and with transport.Insecure every client is
+	// an admin.
 	//
 	//	{"tenants": {
 	//		"billing": {"lock": ["billing/"], "read": ["shared/"], "max_ttl": "30s"},
@@ -185,13 +192,13 @@ type Config struct {
 	//		"*":       {"deny": true}
 	//	}}
 	//
-	// A tenant may use only the keys with a listed prefix. "*" applies to all tenants without an entry;
-	// if it is missing, they are unrestricted. docs/sharing.md describes each field.
+	// A tenant may use only the keys with a listed prefix. "*" applies to all tenants without an
+	// entry; if it is missing, they are unrestricted. docs/sharing.md describes each field.
 	//
-	// The member reads the file every second. If it is missing, empty or invalid, the member keeps the last
-	// valid policies. If there were none since Open, it serves no clients other than admins, but still votes and
-	// takes its own locks. Open does not fail, but Coordinator.Started does, which stops a rollout.
-	// Logger gets the cause, and admin.Describe has a warning.
+	// The member reads the file every second. If it is missing, empty or invalid, the member keeps
+	// the last valid policies. If there were none since Open, it serves no clients other than
+	// admins, but still votes and takes its own locks. Open does not fail, but Coordinator.Started
+	// does, which stops a rollout. Logger gets the cause, and admin.Describe has a warning.
 	PolicyFile string
 
 	// Logger receives log records from Raft, storage and the transport. While the node
@@ -240,11 +247,11 @@ type ClientLimits struct {
 	// together use at most half of the capacity that other tenants are not using. Further requests
 	// fail with ErrQueueFull.
 	//
-	// The minimum holds, lock-delays and detached locks that members leave have a separate limit of the same
-	// size, which members share by the same rule.
+	// The minimum holds, lock-delays and detached locks that members leave have a separate limit of
+	// the same size, which members share by the same rule.
 	//
-	// The default is 64 MiB, which allows one tenant about 80,000 leases with short keys. See "Size of
-	// a request" in docs/configuration.md.
+	// The default is 64 MiB, which allows one tenant about 80,000 leases with short keys. See "Size
+	// of a request" in docs/configuration.md.
 	MaxBytes int
 
 	// MaxWatches limits the watches of clients on this member. Each takes about 10 KiB. Clients
@@ -293,10 +300,11 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// networkedElectionTimeout returns the election timeout that c would have with seeds. Defaults must not be applied yet.
+// networkedElectionTimeout returns the election timeout that c would have with seeds. Defaults must
+// not be applied yet.
 //
-// It sets the shortest TTL even without seeds. Otherwise a program that asks for a TTL of one second would work
-// on a single node during development, and fail in production.
+// It sets the shortest TTL even without seeds. Otherwise a program that asks for a TTL of one
+// second would work on a single node during development, and fail in production.
 func (c Config) networkedElectionTimeout() time.Duration {
 	return cmp.Or(c.ElectionTimeout, DefaultElectionTimeout)
 }
@@ -313,7 +321,8 @@ func defaultName() string {
 	return name
 }
 
-// defaultListen returns "" if the address that it takes the port from is malformed. c must have seeds.
+// defaultListen returns "" if the address that it takes the port from is malformed. c must have
+// seeds.
 func (c Config) defaultListen() string {
 	host, port, err := net.SplitHostPort(cmp.Or(c.Advertise, c.Seeds[0]))
 	switch {
@@ -441,9 +450,10 @@ func (c Config) bootstrap() catalog.Bootstrap {
 	return catalog.Bootstrap{Settings: settings, Groups: c.Groups}
 }
 
-// MaxCloseDuration returns an upper bound on the duration of Coordinator.Close:
-// 3 election timeouts plus 31 seconds, and with Seeds another 10 election timeouts for the handover. The bound
-// holds even if the disk is full or stalled. If no lease is held, Close normally takes well under a second.
+// MaxCloseDuration returns an upper bound on the duration of Coordinator.Close: 3 election timeouts
+// plus 31 seconds, and with Seeds another 10 election timeouts for the handover. The bound holds
+// even if the disk is full or stalled. If no lease is held, Close normally takes well under a
+// second.
 //
 // Use it to choose a supervisor's kill timeout. In Kubernetes:
 //

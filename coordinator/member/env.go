@@ -17,8 +17,8 @@ import (
 var hostname = os.Hostname
 
 // ConfigFromEnv returns the configuration for [Open] that the environment describes. For local
-// development, set only PALISADE_DEVELOPMENT=true. A member of a cluster needs a directory, its kind
-// of storage, the cluster's name, seeds and TLS:
+// development, set only PALISADE_DEVELOPMENT=true. A member of a cluster needs a directory, its
+// kind of storage, the cluster's name, seeds and TLS:
 //
 //	PALISADE_DIR=/var/lib/palisade
 //	PALISADE_STORAGE=persistent
@@ -122,8 +122,9 @@ func (c *Config) readNetwork(env *setting.Env) {
 }
 
 // checkSingleNode checks an environment that has no seeds. Suppose that a container image sets
-// PALISADE_SIZE=1 for development, and is deployed three times with a misspelled PALISADE_SEEDS. All
-// three would grant the same key. So the variables that only make sense with seeds are errors here.
+// PALISADE_SIZE=1 for development, and is deployed three times with a misspelled PALISADE_SEEDS.
+// All three would grant the same key. So the variables that only make sense with seeds are errors
+// here.
 func (c *Config) checkSingleNode(env *setting.Env) {
 	needSeeds := env.NamesOfSet(setting.Listen, setting.Seeds)
 	needSeeds = append(needSeeds, env.NamesOfSet(setting.Certificates...)...)

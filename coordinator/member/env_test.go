@@ -22,7 +22,8 @@ import (
 	"github.com/palisade-go/palisade/transport/certs"
 )
 
-// These tests also cover coordinator.ClientConfigFromEnv, which shares the variables and the parser.
+// These tests also cover coordinator.ClientConfigFromEnv, which shares the variables and the
+// parser.
 
 // Valid environments, in the form that setEnv takes.
 const (
@@ -180,7 +181,8 @@ func TestConfigFromEnv_Seeds(t *testing.T) {
 	require.Equal(t, "10.0.0.1:2", cfg.withDefaults().Advertise)
 }
 
-// requireProblems checks that err has exactly one line for each pattern, in which $ stands for the prefix.
+// requireProblems checks that err has exactly one line for each pattern, in which $ stands for the
+// prefix.
 func requireProblems(t *testing.T, err error, patterns string) {
 	t.Helper()
 	require.ErrorIs(t, err, coordinator.ErrInvalid)

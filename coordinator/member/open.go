@@ -1,6 +1,6 @@
-// Package member embeds a member of a Palisade cluster in a program. A member stores the
-// locks on disk and votes in Raft. It takes locks like any client: [Open] returns the same
-// type as [coordinator.Connect]. A service should use [Run], which also stops the member gracefully.
+// Package member embeds a member of a Palisade cluster in a program. A member stores the locks on
+// disk and votes in Raft. It takes locks like any client: [Open] returns the same type as
+// [coordinator.Connect]. A service should use [Run], which also stops the member gracefully.
 //
 // While you develop, set only Config.Development. In production, set Config.Seeds to form a cluster
 // of 3 to 64 members.
@@ -28,15 +28,16 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Run runs a member for the life of a process. It calls [Open], then work, and stops the member gracefully
-// when work returns. ctx should end when the process receives a termination signal.
+// Run runs a member for the life of a process. It calls [Open], then work, and stops the member
+// gracefully when work returns. ctx should end when the process receives a termination signal.
 //
-// When ctx ends, the member begins to hand over to a spare, and work's context is canceled. Locks keep working
-// until work returns; use [context.WithoutCancel] for a job that should finish. A fatal error also cancels
-// work's context, fails Coordinator.Live, and is returned. After a normal stop, Run returns nil.
+// When ctx ends, the member begins to hand over to a spare, and work's context is canceled. Locks
+// keep working until work returns; use [context.WithoutCancel] for a job that should finish. A
+// fatal error also cancels work's context, fails Coordinator.Live, and is returned. After a normal
+// stop, Run returns nil.
 //
-// If Open fails, Run returns its error without calling work. [coordinator.Coordinator.Run] has the other
-// details, and does the same for a client or the result of [OpenOrConnect].
+// If Open fails, Run returns its error without calling work. [coordinator.Coordinator.Run] has the
+// other details, and does the same for a client or the result of [OpenOrConnect].
 func Run(ctx context.Context, cfg Config, work func(context.Context, *coordinator.Coordinator) error) error {
 	c, err := Open(ctx, cfg)
 	if err != nil {
@@ -53,9 +54,9 @@ func Run(ctx context.Context, cfg Config, work func(context.Context, *coordinato
 // Open reads and verifies the member's store, which is a subdirectory of Config.Dir. If that is
 // corrupt, or no longer belongs to the cluster, Open continues with an empty one. The process then
 // takes locks through the other members, and the cluster replaces a corrupt member by itself. Until
-// it begins to, a later Open returns to the old store if that is intact again. A member
-// with a full disk also takes locks through the others, and starts its replicas once there is space.
-// The only member of a cluster returns an error in these cases.
+// it begins to, a later Open returns to the old store if that is intact again. A member with a full
+// disk also takes locks through the others, and starts its replicas once there is space. The only
+// member of a cluster returns an error in these cases.
 //
 // If Open fails, it leaves nothing running and unlocks the data directory.
 // Common causes are:
@@ -88,7 +89,8 @@ func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 	return c, err
 }
 
-// corruptionAdvice is for any damaged file, because an interrupted move can leave any file missing or truncated.
+// corruptionAdvice is for any damaged file, because an interrupted move can leave any file missing
+// or truncated.
 const corruptionAdvice = `if a move of the directory was interrupted, repeat the move; otherwise see "Lost or corrupt data" in docs/operations.md`
 
 // opener is the part of Open and ConfigFromEnv that members share with clients.
@@ -170,8 +172,8 @@ var (
 	// version of this library.
 	ErrDirectoryFormat = datadir.ErrFormat
 
-	// ErrDirectoryCorrupt means that a file is missing or damaged. Open returns it if the
-	// cluster has no other copy of the data. Any other member continues with an empty store, and reports
+	// ErrDirectoryCorrupt means that a file is missing or damaged. Open returns it if the cluster
+	// has no other copy of the data. Any other member continues with an empty store, and reports
 	// this error in Status.Member.Err until it is replaced.
 	ErrDirectoryCorrupt = datadir.ErrCorrupt
 
@@ -190,8 +192,8 @@ var (
 	// appears in Status.Member.StorageErr and in the result of Ready, together with the cause.
 	//
 	// The process keeps its leases and continues through the other members, and its data is kept.
-	// The replicas run again after the process is restarted. Coordinator.Live fails when that is due.
-	// The only member of a cluster cannot continue, so it closes Done.
+	// The replicas run again after the process is restarted. Coordinator.Live fails when that is
+	// due. The only member of a cluster cannot continue, so it closes Done.
 	ErrStorageFailed = protocol.ErrStorageFailed
 )
 

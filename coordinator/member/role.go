@@ -13,10 +13,11 @@ import (
 //
 // If PALISADE_ENDPOINTS is set and PALISADE_DIR is not, it calls [coordinator.Connect] with the
 // result of [coordinator.ClientConfigFromEnv]. Otherwise it calls [Open] with the result of
-// [ConfigFromEnv]. Like them, it does not wait for other processes, and ctx applies only to startup.
-// The caller must eventually call Coordinator.Run, Shutdown or Close.
+// [ConfigFromEnv]. Like them, it does not wait for other processes, and ctx applies only to
+// startup. The caller must eventually call Coordinator.Run, Shutdown or Close.
 //
-// It returns the errors of those functions. It also returns [coordinator.ErrInvalid] if the role is in doubt:
+// It returns the errors of those functions. It also returns [coordinator.ErrInvalid] if the role is
+// in doubt:
 //   - PALISADE_DIR is not set, but a variable that only a member of a cluster needs is, such as
 //     PALISADE_SEEDS.
 //   - PALISADE_DIR and PALISADE_ENDPOINTS are both set, but PALISADE_SEEDS is not.
@@ -61,13 +62,13 @@ func checkRole(env *setting.Env) {
 		env.Addf("neither %v nor %v is set: set the first to a data directory to run a member, or the second to the members' addresses to run a client",
 			setting.Dir, setting.Seeds)
 	case !hasDir && hasEndpoints && len(memberOnly) > 0:
-		// A member that started as a client would become ready through the others, and hide that the
-		// cluster has one voter fewer.
+		// A member that started as a client would become ready through the others, and hide that
+		// the cluster has one voter fewer.
 		env.Addf("%v is missing: set it to run a member, or unset %s to run a client of %v",
 			setting.Dir, strings.Join(memberOnly, ", "), setting.Seeds)
 	case hasDir && hasEndpoints && !hasSeeds:
-		// A client may inherit the directory, for example from its container image. If it started as a
-		// single node, it would grant itself the keys that the cluster has granted to others.
+		// A client may inherit the directory, for example from its container image. If it started
+		// as a single node, it would grant itself the keys that the cluster has granted to others.
 		env.Addf("%v and %v are both set: unset %v to run a client, set %v to run a member of a cluster, or unset %v to run a single node",
 			setting.Dir, setting.Seeds, setting.Dir, setting.MemberSeeds, setting.Seeds)
 	}

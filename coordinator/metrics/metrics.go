@@ -40,9 +40,9 @@ const namespace = "palisade"
 // Metrics is a [coordinator.Observer] and a [prometheus.Collector]. It is safe
 // for concurrent use.
 //
-// Besides counting events, it reads the status of the Coordinator that has it in its Observers at each
-// scrape, and measures scheduling delay until that Coordinator stops. An Observer that wraps a Metrics
-// must embed it for this to work. If several Coordinators share a Metrics, their events are
+// Besides counting events, it reads the status of the Coordinator that has it in its Observers at
+// each scrape, and measures scheduling delay until that Coordinator stops. An Observer that wraps a
+// Metrics must embed it for this to work. If several Coordinators share a Metrics, their events are
 // aggregated, and the status is that of the last one opened.
 type Metrics struct {
 	acquires, holds, lateReleaseTimes                                     *prometheus.HistogramVec
@@ -172,8 +172,8 @@ func (m *Metrics) Observe(e coordinator.Event) {
 	}
 }
 
-// raftGroup identifies a sequence of terms. After a recovery the terms begin again, so the group's number
-// alone would hide the new cluster's elections until it had passed the old one's term.
+// raftGroup identifies a sequence of terms. After a recovery the terms begin again, so the group's
+// number alone would hide the new cluster's elections until it had passed the old one's term.
 type raftGroup struct {
 	cluster coordinator.ClusterID
 	number  int
@@ -237,7 +237,8 @@ func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
 const tick = time.Second
 
 // Attach implements coordinator.StatusObserver. Open and Connect call it. It adds metrics that are
-// read from c.Status at each scrape, and starts a goroutine that measures scheduling delay until c.Done is closed.
+// read from c.Status at each scrape, and starts a goroutine that measures scheduling delay until
+// c.Done is closed.
 func (m *Metrics) Attach(c *coordinator.Coordinator) {
 	m.attached.Store(&statusCollector{c})
 	go func() {

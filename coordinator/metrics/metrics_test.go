@@ -265,7 +265,8 @@ func TestMetrics_Client(t *testing.T) {
 	})
 }
 
-// The test "traffic" in palisade.rules_test.yml covers the query, and the time before a replica catches up.
+// The test "traffic" in palisade.rules_test.yml covers the query, and the time before a replica
+// catches up.
 func TestMetrics_EveryMemberCountsEachGrantOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const grantsPerStep = 50

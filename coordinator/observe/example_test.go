@@ -33,7 +33,8 @@ func ExampleInstall() {
 	}
 }
 
-// This example shows the dashboard only to local connections, such as those of kubectl port-forward.
+// This example shows the dashboard only to local connections, such as those of kubectl
+// port-forward.
 func ExampleOptions() {
 	cfg := member.Config{Dir: "locks", Size: 1}
 

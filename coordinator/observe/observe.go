@@ -7,15 +7,15 @@
 //
 // It serves /livez, /startedz, /readyz, /metrics and /dashboard/; see [Handler].
 //
-// To choose among the observers, use packages [logs], [metrics] and [dashboard] directly. Package tracing
-// adds OpenTelemetry spans.
+// To choose among the observers, use packages [logs], [metrics] and [dashboard] directly. Package
+// tracing adds OpenTelemetry spans.
 //
 // # Access
 //
 // The dashboard shows keys, request IDs and the names of their holders. In Kubernetes, a port that
-// serves probes is reachable from the whole pod network, unless a NetworkPolicy restricts it. If keys
-// are sensitive, set Authorize in [Options.Dashboard]. It does not apply to the probes and metrics,
-// which contain no keys.
+// serves probes is reachable from the whole pod network, unless a NetworkPolicy restricts it. If
+// keys are sensitive, set Authorize in [Options.Dashboard]. It does not apply to the probes and
+// metrics, which contain no keys.
 package observe
 
 import (
@@ -47,13 +47,13 @@ type Options struct {
 	Logs logs.Options
 
 	// Registry is the application's own Prometheus registry, such as
-	// [prometheus.DefaultRegisterer]. Install adds Palisade's metrics to it, and /metrics serves it.
-	// If Registry is nil or is not a [prometheus.Gatherer], /metrics serves Palisade's metrics and those
-	// of the Go runtime and the process.
+	// [prometheus.DefaultRegisterer]. Install adds Palisade's metrics to it, and /metrics serves
+	// it. If Registry is nil or is not a [prometheus.Gatherer], /metrics serves Palisade's metrics
+	// and those of the Go runtime and the process.
 	//
 	// A registry accepts Palisade's metrics only once. To share it among several calls of Install,
-	// give each its own label with [prometheus.WrapRegistererWith]. If registration fails, Install logs
-	// the error to [slog.Default] and continues as if Registry were nil.
+	// give each its own label with [prometheus.WrapRegistererWith]. If registration fails, Install
+	// logs the error to [slog.Default] and continues as if Registry were nil.
 	Registry prometheus.Registerer
 }
 
@@ -66,8 +66,9 @@ type Options struct {
 //	/dashboard/  the dashboard, to which / redirects
 //
 // Serve it before calling Open, which can take a while to verify a large data directory, and until
-// Run or Shutdown has returned. Before Open or Connect has succeeded, and after the Coordinator has stopped,
-// the process is live, but neither started nor ready. After a fatal error, it is not live either.
+// Run or Shutdown has returned. Before Open or Connect has succeeded, and after the Coordinator has
+// stopped, the process is live, but neither started nor ready. After a fatal error, it is not live
+// either.
 //
 // Use [http.StripPrefix] to mount a Handler under a path. It is safe for concurrent use.
 type Handler struct {
@@ -78,13 +79,14 @@ type Handler struct {
 }
 
 // Install appends observers for logs, metrics and the dashboard to the Observers of a member.Config
-// or [coordinator.ClientConfig], and returns their handler. Call it before Open or Connect, once for
-// each Coordinator that runs at a time. If the configuration is used again, for example after Close, the
-// handler reports on the new Coordinator. If observers is nil, Install logs an error to [slog.Default],
-// and the handler never becomes ready.
+// or [coordinator.ClientConfig], and returns their handler. Call it before Open or Connect, once
+// for each Coordinator that runs at a time. If the configuration is used again, for example after
+// Close, the handler reports on the new Coordinator. If observers is nil, Install logs an error to
+// [slog.Default], and the handler never becomes ready.
 //
-// Lock events are logged to the configuration's Logger, or to [slog.Default] if that is nil. Install
-// starts no goroutine, and uses Prometheus's default registry only if that is Options.Registry.
+// Lock events are logged to the configuration's Logger, or to [slog.Default] if that is nil.
+// Install starts no goroutine, and uses Prometheus's default registry only if that is
+// Options.Registry.
 func Install(observers *[]coordinator.Observer, o Options) *Handler {
 	m := metrics.New()
 	d := dashboard.New(o.Dashboard)
@@ -159,7 +161,8 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// serveProbe responds to GET and HEAD with 200 if check returns nil, and otherwise with 503 and the error text.
+// serveProbe responds to GET and HEAD with 200 if check returns nil, and otherwise with 503 and the
+// error text.
 func serveProbe(w http.ResponseWriter, r *http.Request, check func() error) {
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
 		w.Header().Set("Allow", "GET, HEAD")

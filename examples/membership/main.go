@@ -1,5 +1,6 @@
-// Command membership replaces all three members of a cluster, as a rolling update does. Each new process starts
-// as a spare, and each old one hands over to it when it stops. A client holds a lock throughout.
+// Command membership replaces all three members of a cluster, as a rolling update does. Each new
+// process starts as a spare, and each old one hands over to it when it stops. A client holds a lock
+// throughout.
 package main
 
 import (

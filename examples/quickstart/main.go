@@ -70,7 +70,8 @@ func run(ctx context.Context, out *log.Logger, addrs []string) error {
 
 type cluster map[int]*coordinator.Coordinator
 
-// close closes the nodes together. One by one, the second would wait for a spare to keep the quorum.
+// close closes the nodes together. One by one, the second would wait for a spare to keep the
+// quorum.
 func (c cluster) close() {
 	var wg sync.WaitGroup
 	for _, node := range c {

@@ -31,10 +31,12 @@ type ledger struct {
 	schema string // SQL to run before the first write; empty once it has run
 }
 
-// A fenceFunc fails if a later leader has written. Otherwise it excludes other writers until tx ends.
+// A fenceFunc fails if a later leader has written. Otherwise it excludes other writers until tx
+// ends.
 type fenceFunc func(ctx context.Context, tx pgx.Tx) error
 
-// run writes rows until ctx is done, which means that the term has ended or the process is stopping.
+// run writes rows until ctx is done, which means that the term has ended or the process is
+// stopping.
 func (l *ledger) run(ctx context.Context, term int64, fence fenceFunc) error {
 	slog.Info("started leading", "writer", l.writer, "token", term)
 	defer slog.Info("stopped leading", "writer", l.writer, "token", term)

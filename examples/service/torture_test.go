@@ -71,7 +71,8 @@ INSERT INTO history VALUES ($1, $2, $3, nullif($4, ''),
 		AND token = (SELECT max(token) FROM history WHERE resource = $2 AND token < $3)),
 	CASE WHEN $5 THEN (SELECT coalesce(max(turn), 0) + 1 FROM history WHERE resource = $2 AND token = $3) END)`
 
-// A writer prints a line for each of these events, followed by a colon and the ID of the write, if any.
+// A writer prints a line for each of these events, followed by a colon and the ID of the write, if
+// any.
 const (
 	eventWritten         = "written"
 	eventReplayed        = "replayed"
@@ -82,9 +83,9 @@ const (
 	eventPruned          = "pruned"
 )
 
-// TestFenceTorture pauses and kills processes that write to PostgreSQL under real leases, with every
-// form of fenced transaction, at every isolation level, while they prune fences. It does not run the
-// service. It is here because the guards' own modules must not import package coordinator.
+// TestFenceTorture pauses and kills processes that write to PostgreSQL under real leases, with
+// every form of fenced transaction, at every isolation level, while they prune fences. It does not
+// run the service. It is here because the guards' own modules must not import package coordinator.
 func TestFenceTorture(t *testing.T) {
 	testutil.Nightly(t)
 	random := rand.New(rand.NewPCG(testutil.Seed(t), 0))
@@ -175,8 +176,8 @@ func checkHistory(t *testing.T, db *database, events map[string][]string) {
 	assert.Positive(t, takeovers)
 }
 
-// A writer is a child process of TestFenceTorture. It never uses the context of a lease, so only the
-// guard can stop its stale writes.
+// A writer is a child process of TestFenceTorture. It never uses the context of a lease, so only
+// the guard can stop its stale writes.
 type writer struct {
 	locks *coordinator.Coordinator
 	pool  *pgxpool.Pool
@@ -349,8 +350,9 @@ func (w *writer) transact(ctx context.Context, held *coordinator.Lease, concurre
 	}
 }
 
-// exitIfUnexpected fails the test for an error that neither a conflict nor the idle timeout explains.
-// The drivers report a closed connection in many ways, so errors of an unknown type are allowed.
+// exitIfUnexpected fails the test for an error that neither a conflict nor the idle timeout
+// explains. The drivers report a closed connection in many ways, so errors of an unknown type are
+// allowed.
 func exitIfUnexpected(err error) {
 	const idleTimeoutExpired = "25P03"
 	var pgErr *pgconn.PgError

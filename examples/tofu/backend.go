@@ -25,7 +25,8 @@ type backend struct {
 	hold   time.Duration
 }
 
-// lockedError reports that another run has the lock. Its text is the body of that run's LOCK request.
+// lockedError reports that another run has the lock. Its text is the body of that run's LOCK
+// request.
 type lockedError string
 
 func (e lockedError) Error() string { return string(e) }
@@ -71,7 +72,8 @@ func (b *backend) serve(r *http.Request) (state []byte, _ error) {
 	return nil, fmt.Errorf("%w: the method must be GET, POST, LOCK or UNLOCK", coordinator.ErrInvalid)
 }
 
-// lockID returns the ID in the body of a LOCK or UNLOCK request, or "". Each run chooses a random one.
+// lockID returns the ID in the body of a LOCK or UNLOCK request, or "". Each run chooses a random
+// one.
 func lockID(body string) string {
 	var info struct{ ID string }
 	_ = json.Unmarshal([]byte(body), &info)

@@ -35,7 +35,8 @@ var (
 
 const (
 	rolloutTimeout = "--timeout=8m"
-	// maxPauseSeconds is the longest time without a grant that the rollout of a StatefulSet may cause.
+	// maxPauseSeconds is the longest time without a grant that the rollout of a StatefulSet may
+	// cause.
 	maxPauseSeconds = 3.0
 	// maxOutage is the longest time from a failure, or from the action that corrects it, until the
 	// leader writes again.
@@ -48,9 +49,9 @@ const (
 	// allowOutage is the flag of the load program for a change that may end all leases.
 	allowOutage = "-outage"
 
-	// smallResources replaces the requests of a container. With no request at all, its pod would be in the class
-	// BestEffort, whose pods together get less CPU time on a busy node than one load program. Members would then
-	// stall for seconds, and miss elections and handovers.
+	// smallResources replaces the requests of a container. With no request at all, its pod would be
+	// in the class BestEffort, whose pods together get less CPU time on a busy node than one load
+	// program. Members would then stall for seconds, and miss elections and handovers.
 	smallResources = `{"requests": {"cpu": "30m"}}`
 
 	// testPatches lets all pods fit on a small node, and runs the script of namespace.crash.
@@ -163,7 +164,8 @@ func TestContainers_Kubernetes(t *testing.T) {
 }
 
 func testScaling(n *namespace) {
-	// Kubernetes prefers to delete the newest pods, which are spares. The cost makes it delete the members.
+	// Kubernetes prefers to delete the newest pods, which are spares. The cost makes it delete the
+	// members.
 	scaleAndDeleteMembers := func(replicas int) {
 		n.kubectl("annotate", "pods", selectService, "controller.kubernetes.io/pod-deletion-cost=-1")
 		n.scale(replicas)
@@ -189,8 +191,9 @@ func testSlowJob(n *namespace) {
 	n.kubectl("rollout", "status", "deployment/palisadectl", rolloutTimeout)
 	start(n.t, n.command("exec", "deployment/palisadectl", "--", "env", "DATABASE_URL="+n.databaseURL, "service"))
 	n.underLoad("jobs outlast the grace period", func() {
-		// kubectl may list the pods only after the restart has begun. It must not find a new one, because it
-		// fails for a container that has not started, and never ends for one that keeps running.
+		// kubectl may list the pods only after the restart has begun. It must not find a new one,
+		// because it fails for a container that has not started, and never ends for one that keeps
+		// running.
 		pods := n.pods()
 		n.kubectl("label", "pods", selectService, "release=old")
 		old := n.command("logs", "--selector=release=old", "--follow", "--prefix")
@@ -440,7 +443,8 @@ func (n *namespace) pods() []string {
 	return strings.Fields(n.kubectl("get", "pods", selectService, "-o", "jsonpath={.items[*].metadata.name}"))
 }
 
-// waitForPods waits until the service has count pods, none of which has restarted unless the test crashed one.
+// waitForPods waits until the service has count pods, none of which has restarted unless the test
+// crashed one.
 func (n *namespace) waitForPods(count int) {
 	eventually(n.t, func(c *assert.CollectT) {
 		restarts, err := output(n.command("get", "pods", selectService, "-o", "jsonpath={range .items[*]}{..restartCount},{end}"))
@@ -452,8 +456,8 @@ func (n *namespace) waitForPods(count int) {
 	})
 }
 
-// waitHealthy waits until there are three pods, all are healthy members, and the fence accepts the leader's
-// writes. It then checks that the tokens in the table have never fallen.
+// waitHealthy waits until there are three pods, all are healthy members, and the fence accepts the
+// leader's writes. It then checks that the tokens in the table have never fallen.
 func (n *namespace) waitHealthy() {
 	n.waitForPods(3)
 	pods := n.pods()
@@ -494,7 +498,8 @@ func (n *namespace) requireWritesAfter(name string, action func()) {
 	assert.LessOrEqual(n.t, seconds, maxOutage.Seconds(), name)
 }
 
-// underLoad calls change while the load program runs with flags, and returns the longest time between two grants of a key.
+// underLoad calls change while the load program runs with flags, and returns the longest time
+// between two grants of a key.
 func (n *namespace) underLoad(name string, change func(), flags ...string) (pauseSeconds float64) {
 	t := n.t
 	n.waitHealthy()

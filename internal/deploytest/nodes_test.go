@@ -20,14 +20,15 @@ var (
 )
 
 const (
-	// maxReplacement is the longest time from a node's death until another pod runs in place of its own.
+	// maxReplacement is the longest time from a node's death until another pod runs in place of its
+	// own.
 	maxReplacement = 120 * time.Second
 
 	outOfServiceTaint = "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
 )
 
-// testNodes installs the service with both storages on three workers, and drains those in turn. With
-// -stop-node, one of them then dies. No lease may be lost.
+// testNodes installs the service with both storages on three workers, and drains those in turn.
+// With -stop-node, one of them then dies. No lease may be lost.
 func testNodes(t *testing.T, image string) {
 	onVolumes := newNamespace(t, image, volumes)
 	onEphemeral := newNamespace(t, image, ephemeral)

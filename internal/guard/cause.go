@@ -10,8 +10,9 @@ import (
 
 // Cause is like context.Cause, but its result never matches token.ErrStale.
 //
-// Suppose that two writes run in an errgroup. The first is stale, which cancels the second during its
-// commit. If the second's error matched ErrStale, its caller would conclude that it was not applied.
+// Suppose that two writes run in an errgroup. The first is stale, which cancels the second during
+// its commit. If the second's error matched ErrStale, its caller would conclude that it was not
+// applied.
 func Cause(ctx context.Context) error {
 	cause := context.Cause(ctx)
 	if errors.Is(cause, token.ErrStale) {

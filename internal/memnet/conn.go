@@ -81,8 +81,8 @@ func (p *pipe) sendLocked(next *packet, duration time.Duration) {
 	p.changed.Broadcast()
 }
 
-// linkQueue lets the pipes on a link with a Limit take turns, one packet at a time. It is guarded by
-// Network.mu.
+// linkQueue lets the pipes on a link with a Limit take turns, one packet at a time. It is guarded
+// by Network.mu.
 type linkQueue struct {
 	pipes []*pipe // waiting for a turn
 	busy  bool    // a packet occupies the link

@@ -81,8 +81,8 @@ func New(seed int64) *Network {
 	return n
 }
 
-// SetBuffer sets how many unread bytes a connection holds in each direction before Write blocks. The
-// default is 256 KiB. Real sockets hold up to several megabytes.
+// SetBuffer sets how many unread bytes a connection holds in each direction before Write blocks.
+// The default is 256 KiB. Real sockets hold up to several megabytes.
 func (n *Network) SetBuffer(bytes int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -90,8 +90,8 @@ func (r *runner) testLine(ctx context.Context, m mutant, line string) (v verdict
 	return invalid, fmt.Sprintf("%s reports no failed test: %v\n%s", line, err, output)
 }
 
-// buildAlone builds the tests of pkg with a mutant that the schema does not contain. The other files
-// remain those of the schema, whose packages are in the build cache.
+// buildAlone builds the tests of pkg with a mutant that the schema does not contain. The other
+// files remain those of the schema, whose packages are in the build cache.
 func (r *runner) buildAlone(ctx context.Context, pkg string, m mutant) (binary string, err error) {
 	source, err := m.apply()
 	if err != nil {

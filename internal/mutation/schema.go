@@ -76,7 +76,8 @@ func (s schema) addFile(name string, mutants []mutant) error {
 			if !ok {
 				continue
 			}
-			// The line directives make compiler errors name the mutant, and keep the other line numbers.
+			// The line directives make compiler errors name the mutant, and keep the other line
+			// numbers.
 			branch := fmt.Sprintf("/*line mutant %s:1*/ if activeMutant == %q { %s }; /*line %s:%d*/", m.name, m.name, call, name, start.Line)
 			source = source[:start.Offset] + branch + source[start.Offset:]
 			s.contains[m.name] = true
@@ -88,8 +89,8 @@ func (s schema) addFile(name string, mutants []mutant) error {
 	return nil
 }
 
-// callMutated returns statements that run the body of fn with m applied, and then return from fn. It
-// returns false if that would not be equivalent to m. text returns the source of a node.
+// callMutated returns statements that run the body of fn with m applied, and then return from fn.
+// It returns false if that would not be equivalent to m. text returns the source of a node.
 func callMutated(fn *ast.FuncDecl, text func(ast.Node) string, m mutant) (string, bool) {
 	body := text(fn.Body)
 	// A deferred function cannot recover from within a function that it calls.
@@ -101,8 +102,8 @@ func callMutated(fn *ast.FuncDecl, text func(ast.Node) string, m mutant) (string
 		return "", false // the replacement ends the function and declares something else
 	}
 
-	// The copy declares the parameters again. Otherwise a := in its body would declare a new variable
-	// where the original assigns to a parameter.
+	// The copy declares the parameters again. Otherwise a := in its body would declare a new
+	// variable where the original assigns to a parameter.
 	var params, args []string
 	for _, field := range fn.Type.Params.List {
 		for _, name := range field.Names {

@@ -44,10 +44,10 @@ type source struct {
 	address string // see sourceOf
 	pending int    // guarded by backlog.mu
 
-	// firstSteps limits the steps of handshakes that the listener has not answered yet, and laterSteps
-	// those of the others. Suppose that they shared a semaphore, and that many clients behind a proxy
-	// dial at once. Each would wait behind all the others once more after its answer, now with less
-	// time left. Under a lasting overload, no handshake would finish.
+	// firstSteps limits the steps of handshakes that the listener has not answered yet, and
+	// laterSteps those of the others. Suppose that they shared a semaphore, and that many clients
+	// behind a proxy dial at once. Each would wait behind all the others once more after its
+	// answer, now with less time left. Under a lasting overload, no handshake would finish.
 	firstSteps, laterSteps semaphore
 }
 

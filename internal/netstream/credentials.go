@@ -90,9 +90,9 @@ func (c *credentials) postdated() bool {
 // except that a part which is not valid yet does not replace one that is.
 //
 // Suppose that the clock of a CA is two minutes ahead. If the process used a rotated certificate at
-// once, its peers would reject it for that long. Other changes of the roots take effect regardless, so
-// that a CA can be added or withdrawn meanwhile. A result other than next has no file timestamps, so
-// each later check reads the files and decides again.
+// once, its peers would reject it for that long. Other changes of the roots take effect regardless,
+// so that a CA can be added or withdrawn meanwhile. A result other than next has no file
+// timestamps, so each later check reads the files and decides again.
 func (c *credentials) replaceWith(next *credentials) (*credentials, error) {
 	use := transport.Credentials{Certificate: next.pair, Roots: slices.Clone(next.rootList)}
 	keepChain := next.postdated() && !c.postdated() && time.Now().Before(c.expiry.Certificate)
@@ -127,8 +127,8 @@ const (
 
 func byExpiry(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
 
-// chainInUse returns chain up to the first certificate that one of roots has issued, followed by that
-// root. It returns all of chain if there is none.
+// chainInUse returns chain up to the first certificate that one of roots has issued, followed by
+// that root. It returns all of chain if there is none.
 func chainInUse(chain, roots []*x509.Certificate) []*x509.Certificate {
 	for i, cert := range chain {
 		issuers := slices.DeleteFunc(slices.Clone(roots), func(root *x509.Certificate) bool {
@@ -157,7 +157,8 @@ func newExpiry(chain, roots []*x509.Certificate) transport.Expiry {
 	}
 }
 
-// A guard runs code that may block forever. Its capacity limits the goroutines that blocked calls can hold.
+// A guard runs code that may block forever. Its capacity limits the goroutines that blocked calls
+// can hold.
 type guard chan struct{}
 
 // call runs fn in a new goroutine and converts a panic to an error. It returns when fn

@@ -187,8 +187,8 @@ var (
 	errHandshakeFailed   = errors.New("handshake failed")
 )
 
-// failure selects the error for a failed dial. In order of precedence, it is
-// ErrClosed, the context's error, a rejection, ErrRefused, ErrHandshakeTimeout, ErrHandshake or ErrUnreachable.
+// failure selects the error for a failed dial. In order of precedence, it is ErrClosed, the
+// context's error, a rejection, ErrRefused, ErrHandshakeTimeout, ErrHandshake or ErrUnreachable.
 func (d *dial) failure(ctx context.Context) error {
 	switch {
 	case d.endpoint.ctx.Err() != nil:

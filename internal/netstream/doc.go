@@ -26,8 +26,8 @@
 // dialer sends the data only to a listener whose certificate names a member of its cluster.
 //
 // Each side checks that the other's certificate names the cluster, the role and any client name in
-// its hello; see [transport.Identity.URI] and [transport.Mapper]. Only a member may listen. Node IDs and addresses are
-// not verified.
+// its hello; see [transport.Identity.URI] and [transport.Mapper]. Only a member may listen. Node
+// IDs and addresses are not verified.
 //
 // # Liveness
 //
@@ -40,29 +40,32 @@
 //
 // # Trust
 //
-// A stream stays open only while the peer has a certificate that a handshake would accept. It breaks
-// about 2 seconds after a certificate in the chain expires, and within a minute after the CA leaves
-// the roots or the [transport.Mapper] changes its answer. A stream keeps the certificates of its handshake, so
-// the dialer of a long-lived one must replace it in time; see [Stream.WaitExpiring].
+// A stream stays open only while the peer has a certificate that a handshake would accept. It
+// breaks about 2 seconds after a certificate in the chain expires, and within a minute after the CA
+// leaves the roots or the [transport.Mapper] changes its answer. A stream keeps the certificates of
+// its handshake, so the dialer of a long-lived one must replace it in time; see
+// [Stream.WaitExpiring].
 //
 // # Resource limits
 //
 // Unauthenticated peers can consume only bounded resources. A listener allows one pending handshake
 // for every four descriptors in RLIMIT_NOFILE, at least 128 and at most 4096, and drops the oldest
-// one from the busiest source when more arrive. Frame buffers grow as data arrives, regardless of the
-// declared length, and [Stream.Receive] lets a service count them.
+// one from the busiest source when more arrive. Frame buffers grow as data arrives, regardless of
+// the declared length, and [Stream.Receive] lets a service count them.
 //
 // On both sides, a handshake is limited to 5 seconds, 32 KiB of TLS messages and 10 certificates.
-// The ClientHello may have 4 KiB, and certificates that lead to no trusted CA 24 KiB when parsed. The
-// key exchange is X25519MLKEM768, X25519 or P-256.
+// The ClientHello may have 4 KiB, and certificates that lead to no trusted CA 24 KiB when parsed.
+// The key exchange is X25519MLKEM768, X25519 or P-256.
 //
-// A listener computes at most GOMAXPROCS/2 (at least one) TLS handshakes at once, and source addresses
-// take turns. A dial that waits for half of its remaining time fails with [ErrUnreachable], and should
-// be retried with backoff. Package crypto/x509 checks up to 100 signatures for one chain, with keys
-// that the peer chooses, so one turn of an attacker can last 60 ms or more.
+// A listener computes at most GOMAXPROCS/2 (at least one) TLS handshakes at once, and source
+// addresses take turns. A dial that waits for half of its remaining time fails with
+// [ErrUnreachable], and should be retried with backoff. Package crypto/x509 checks up to 100
+// signatures for one chain, with keys that the peer chooses, so one turn of an attacker can last 60
+// ms or more.
 //
-// A private key that is not of a type of the standard library may be remote. The wait for it does not
-// count as computing. At most 256 signatures are pending at once, but their rate is not limited.
+// A private key that is not of a type of the standard library may be remote. The wait for it does
+// not count as computing. At most 256 signatures are pending at once, but their rate is not
+// limited.
 //
 // # Wire format
 //

@@ -17,11 +17,11 @@ var (
 	// ErrRefused indicates that the destination actively refused a dial: nothing listens
 	// on the address, or a firewall rejects it. It wraps ErrUnreachable.
 	ErrRefused = fmt.Errorf("%w (refused)", ErrUnreachable)
-	// ErrHandshake indicates that a listener accepted the connection, but the handshake did not finish.
-	// It wraps ErrUnreachable.
+	// ErrHandshake indicates that a listener accepted the connection, but the handshake did not
+	// finish. It wraps ErrUnreachable.
 	ErrHandshake = fmt.Errorf("%w", ErrUnreachable)
-	// ErrHandshakeTimeout indicates that a listener accepted the connection, but is frozen or overloaded.
-	// It wraps ErrHandshake.
+	// ErrHandshakeTimeout indicates that a listener accepted the connection, but is frozen or
+	// overloaded. It wraps ErrHandshake.
 	ErrHandshakeTimeout = fmt.Errorf("%w", ErrHandshake)
 	// ErrRejected indicates that either side rejected the handshake. See [RejectedError].
 	ErrRejected = errors.New("transport: connection rejected")
@@ -116,6 +116,7 @@ var (
 	ErrWrongCluster = errors.New("wrong cluster name")
 	// ErrMapping reports that the [transport.Mapper] has refused a certificate.
 	ErrMapping = errors.New("identity mapping")
-	// ErrNoMapping reports that there is no [transport.Mapper], and a certificate has no palisade:// URI for its role.
+	// ErrNoMapping reports that there is no [transport.Mapper], and a certificate has no
+	// palisade:// URI for its role.
 	ErrNoMapping = errors.New("DNS or SPIFFE names need an identity mapping")
 )

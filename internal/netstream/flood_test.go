@@ -140,8 +140,8 @@ func TestFlood_LaterStepsAreThrottled(t *testing.T) {
 	})
 }
 
-// Clients behind a proxy dial twice as fast as the listener can answer. It must not waste its time on
-// handshakes that then time out.
+// Clients behind a proxy dial twice as fast as the listener can answer. It must not waste its time
+// on handshakes that then time out.
 func TestFlood_OverloadFromOneSourceMakesProgress(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {

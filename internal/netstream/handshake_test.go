@@ -347,7 +347,8 @@ func TestListener_RateLimitsWarnings(t *testing.T) {
 	})
 }
 
-// FuzzListener sends arbitrary bytes to a listener, which must close the connection and stay usable.
+// FuzzListener sends arbitrary bytes to a listener, which must close the connection and stay
+// usable.
 func FuzzListener(f *testing.F) {
 	plain := slices.Concat([]byte(netstream.ProtocolName), encodedHello(dialerID))
 	rejection := mustMarshal(netstream.WireRejection{Code: 300, Reason: "no"})

@@ -12,10 +12,11 @@ const (
 	// itself, crypto/tls would buffer 256 KiB for each connection in the backlog.
 	maxTLSHandshakeBytes = 32 << 10
 	// maxClientHelloBytes limits the part of that input before the listener answers. A dialer sends
-	// about 1.5 KiB. crypto/tls keeps the parsed message, in which a list can be ten times as large.
+	// about 1.5 KiB. crypto/tls keeps the parsed message, in which a list can be ten times as
+	// large.
 	maxClientHelloBytes = 4 << 10
-	// handshakeReadBytes holds a ClientHello. crypto/tls reads in smaller parts, each of which would
-	// otherwise be a step of its own.
+	// handshakeReadBytes holds a ClientHello. crypto/tls reads in smaller parts, each of which
+	// would otherwise be a step of its own.
 	handshakeReadBytes = 4 << 10
 	// maxRecordBytes holds the largest TLS record, and a few key updates.
 	maxRecordBytes = 18 << 10

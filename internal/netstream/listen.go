@@ -24,8 +24,8 @@ const (
 // Listen binds address, which has the form host:port, and returns the bound address. Connections
 // wait until [Endpoint.Serve] is called. An endpoint can listen on one address.
 //
-// ctx limits the lookup of the host. The error may wrap [transport.ErrAddressInUse], [transport.ErrInvalid] or
-// [ErrClosed].
+// ctx limits the lookup of the host. The error may wrap [transport.ErrAddressInUse],
+// [transport.ErrInvalid] or [ErrClosed].
 func (e *Endpoint) Listen(ctx context.Context, address string) (net.Addr, error) {
 	if _, _, err := net.SplitHostPort(address); err != nil {
 		return nil, fmt.Errorf("%w: listen: %w", transport.ErrInvalid, err)
@@ -64,8 +64,8 @@ func (e *Endpoint) setListener(listener net.Listener) error {
 // Listen has succeeded.
 //
 // handler is called on its own goroutine for each dialer that has passed the transport's checks. It
-// should accept or reject the request promptly, because the handshake's time limit still applies. It
-// may then use the stream for as long as it needs; the connection is closed when it returns. The
+// should accept or reject the request promptly, because the handshake's time limit still applies.
+// It may then use the stream for as long as it needs; the connection is closed when it returns. The
 // transport does not limit the number of clients or of distinct nodes, so handler should.
 func (e *Endpoint) Serve(handler func(*Request)) {
 	e.mu.Lock()

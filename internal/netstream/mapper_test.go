@@ -146,7 +146,8 @@ func TestMapper_Failures(t *testing.T) {
 		})
 	}
 
-	// A timeout says nothing about the certificate, and a rejection would fail the client's requests.
+	// A timeout says nothing about the certificate, and a rejection would fail the client's
+	// requests.
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
 		listen(n, func() (transport.Identity, error) { return clientID, context.DeadlineExceeded })
 		require.ErrorIs(t, dial(n), netstream.ErrUnreachable)

@@ -14,12 +14,13 @@ const (
 	// rootsGrace is how long a CA must be missing from the roots before its streams close.
 	//
 	// Suppose that a script rewrites the CA file in place, with one write for each CA, and this
-	// process reads the file after the first. That is a valid file without the second CA. If streams
-	// closed at once, the process would lose its peers because of a change that removes nothing.
+	// process reads the file after the first. That is a valid file without the second CA. If
+	// streams closed at once, the process would lose its peers because of a change that removes
+	// nothing.
 	rootsGrace = 10 * time.Second
 
-	// replaceSpread is the longest random delay before a stream is replaced after the local certificate
-	// has changed, and between the attempts to replace it.
+	// replaceSpread is the longest random delay before a stream is replaced after the local
+	// certificate has changed, and between the attempts to replace it.
 	replaceSpread = 10 * time.Second
 	// minReplacedLifetime is how long a new stream's certificates must last for it to be replaced
 	// before they expire.
@@ -30,8 +31,8 @@ const (
 // open would keep its rights after its certificate has expired, or after its CA was removed because
 // a key had leaked.
 //
-// Its check may call application code. It therefore runs on a goroutine of its own, and cannot delay
-// the stream's frames.
+// Its check may call application code. It therefore runs on a goroutine of its own, and cannot
+// delay the stream's frames.
 type streamTrust struct {
 	stream      *Stream
 	credentials *reloader
@@ -45,13 +46,15 @@ type streamTrust struct {
 
 func newStreamTrust(s *Stream, peer *peerCertificate) *streamTrust {
 	t := &streamTrust{stream: s, credentials: s.endpoint.credentials, peer: peer, mapped: time.Now()}
-	// Suppose that the members share a certificate, and kept their streams until it expires. All would
-	// close at that instant, although the members have had a new one for long. A dial takes three round
-	// trips, so between regions the followers would miss heartbeats for more than an election timeout.
+	// Suppose that the members share a certificate, and kept their streams until it expires. All
+	// would close at that instant, although the members have had a new one for long. A dial takes
+	// three round trips, so between regions the followers would miss heartbeats for more than an
+	// election timeout.
 	//
-	// Only a handshake shows whether the peer has a new certificate. So a stream is replaced after a half
-	// to three quarters of the time that is left. If the certificate is still the same, the new stream
-	// does likewise. That takes about 15 dials in a year, of which at least one is in the last minute.
+	// Only a handshake shows whether the peer has a new certificate. So a stream is replaced after
+	// a half to three quarters of the time that is left. If the certificate is still the same, the
+	// new stream does likewise. That takes about 15 dials in a year, of which at least one is in
+	// the last minute.
 	left := min(time.Until(peer.expires), time.Until(peer.local.expiry.Certificate))
 	if left >= minReplacedLifetime {
 		t.replaceWithin(left/2 + rand.N(left/4))

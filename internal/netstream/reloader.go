@@ -47,9 +47,9 @@ type reloader struct {
 	ctx    context.Context // for reloads
 	cancel context.CancelFunc
 
-	// Each kind of call has its own guard. If they shared one, a key store that hangs would fill it. The
-	// Mapper could then not be asked, so a denied peer would keep its stream, and a new certificate could
-	// not be loaded.
+	// Each kind of call has its own guard. If they shared one, a key store that hangs would fill
+	// it. The Mapper could then not be asked, so a denied peer would keep its stream, and a new
+	// certificate could not be loaded.
 	reads        guard
 	signerCalls  guard
 	mapperCalls  guard
@@ -69,8 +69,8 @@ type reloader struct {
 	nextWarning time.Time
 }
 
-// loadCredentials loads the credentials of cfg, which must not be [transport.Insecure], and checks that they
-// identify self. It blocks until they are read, ctx is done or 30 seconds have passed.
+// loadCredentials loads the credentials of cfg, which must not be [transport.Insecure], and checks
+// that they identify self. It blocks until they are read, ctx is done or 30 seconds have passed.
 // The logger receives reload results and expiry warnings, and may be nil.
 func loadCredentials(ctx context.Context, cfg transport.TLS, self transport.Identity, logger *slog.Logger) (*reloader, error) {
 	if _, err := self.URI(); err != nil {
@@ -131,7 +131,8 @@ func (r *reloader) run(ctx context.Context) {
 func noticePeriod(e transport.Expiry) time.Duration { return e.Certificate.Sub(e.RotateBy) }
 
 // get checks for new credentials and returns the most recent valid ones. The check runs in the
-// background, because both a Source and a file system can block forever, and get waits only briefly.
+// background, because both a Source and a file system can block forever, and get waits only
+// briefly.
 func (r *reloader) get(ctx context.Context) *credentials {
 	// A check that was already running may have read a file just before it changed. The next one
 	// begins after this call, whoever starts it.

@@ -50,7 +50,8 @@ func newChain(t *testing.T, id transport.Identity, root, intermediate, leaf time
 	return newEditedChain(t, id, [3]time.Duration{root, intermediate, leaf}, func(int, *certs.CA) {})
 }
 
-// newEditedChain is like newChain, but lets edit change each template and key, starting with the root's.
+// newEditedChain is like newChain, but lets edit change each template and key, starting with the
+// root's.
 func newEditedChain(t *testing.T, id transport.Identity, lifetimes [3]time.Duration, edit func(int, *certs.CA)) transport.Credentials {
 	var chain []certs.CA
 	for i, lifetime := range lifetimes {

@@ -21,8 +21,8 @@ const (
 // does not depend on DNS. It is safe for concurrent use.
 //
 // A lookup does not end with the dial that started it. Suppose that the first name server is
-// silent, so that each lookup takes 5 seconds, and that a caller gives up after 3. If that
-// canceled the lookup, every retry would start with the silent server again, and none would succeed.
+// silent, so that each lookup takes 5 seconds, and that a caller gives up after 3. If that canceled
+// the lookup, every retry would start with the silent server again, and none would succeed.
 type resolver struct {
 	network Network
 	spawn   func(func(context.Context)) bool // see Endpoint.spawn
@@ -154,8 +154,8 @@ func (e *Endpoint) LookupHost(ctx context.Context, host string) ([]string, error
 	return known, nil
 }
 
-// RefreshHost is like LookupHost, but waits for a new answer, for up to a minute. If there is none, it
-// returns the error together with the previous answer.
+// RefreshHost is like LookupHost, but waits for a new answer, for up to a minute. If there is none,
+// it returns the error together with the previous answer.
 func (e *Endpoint) RefreshHost(ctx context.Context, host string) ([]string, error) {
 	known, fresh := e.resolver.resolve(host)
 	if fresh == nil {

@@ -27,17 +27,17 @@ func (s semaphore) acquire(ctx context.Context) error {
 
 func (s semaphore) release() { <-s }
 
-// handshakeSteps lets one inbound TLS handshake compute only while it holds a slot of its listener's
-// semaphore. A step is the work between two reads, such as a key exchange or the verification of a
-// chain. Only the handshake's own goroutine may call the methods.
+// handshakeSteps lets one inbound TLS handshake compute only while it holds a slot of its
+// listener's semaphore. A step is the work between two reads, such as a key exchange or the
+// verification of a chain. Only the handshake's own goroutine may call the methods.
 //
 // An attacker can replay one ClientHello at almost no cost, and each copy makes the listener sign.
 // Without the semaphore, thousands of steps would fill Go's run queues, and Raft messages and lease
 // renewals would wait behind them.
 //
-// With that semaphore alone, a flood from one address would fill its queue, and the handshakes of all
-// other addresses would time out there. So a step first takes a slot of a semaphore of its source.
-// The listener's queue thus has only a few steps of each source.
+// With that semaphore alone, a flood from one address would fill its queue, and the handshakes of
+// all other addresses would time out there. So a step first takes a slot of a semaphore of its
+// source. The listener's queue thus has only a few steps of each source.
 type handshakeSteps struct {
 	listener semaphore
 	source   *source
@@ -48,8 +48,8 @@ type handshakeSteps struct {
 
 // begin waits until the handshake may run a step. The caller must then call end.
 //
-// It waits for at most half of the time until the deadline, which ctx must have. An overloaded listener would
-// otherwise compute only for handshakes that are about to time out.
+// It waits for at most half of the time until the deadline, which ctx must have. An overloaded
+// listener would otherwise compute only for handshakes that are about to time out.
 func (h *handshakeSteps) begin(ctx context.Context) error {
 	deadline, _ := ctx.Deadline()
 	ctx, cancel := context.WithTimeoutCause(ctx, time.Until(deadline)/2, errOverloaded)

@@ -14,24 +14,28 @@ import (
 )
 
 const (
-	// checkInterval is the time between the calls of Stream.check, each of which sends an empty frame.
+	// checkInterval is the time between the calls of Stream.check, each of which sends an empty
+	// frame.
 	checkInterval = 2 * time.Second
-	// checkAlignment makes the checks of many streams coincide. Waking a thread costs more than a check.
+	// checkAlignment makes the checks of many streams coincide. Waking a thread costs more than a
+	// check.
 	checkAlignment = 50 * time.Millisecond
 	// receiveTimeout is how long a read may wait for a byte. Two empty frames in a row can be late.
 	receiveTimeout = 3 * checkInterval
-	// clientFactor multiplies checkInterval and receiveTimeout for the frames of a client. With thousands of clients, their empty
-	// frames would outnumber all others. A member needs them only to free a dead client's connection.
+	// clientFactor multiplies checkInterval and receiveTimeout for the frames of a client. With
+	// thousands of clients, their empty frames would outnumber all others. A member needs them only
+	// to free a dead client's connection.
 	clientFactor = 5
 	// sendTimeout is how long a write of writeBytes may block. It is long because the kernel wakes
 	// a writer only after a third of the socket's buffer, which may be megabytes, has drained.
 	sendTimeout = 30 * time.Second
 
-	// writeBytes is the most data in one write, so that a large frame on a slow link shows progress.
+	// writeBytes is the most data in one write, so that a large frame on a slow link shows
+	// progress.
 	writeBytes = 64 << 10
-	// clientWriteBytes replaces writeBytes for a client, and so limits its TLS records. crypto/tls keeps a buffer
-	// of over twice the largest record that a connection has received. After one large frame from each of
-	// 8,000 clients, those buffers would take 300 MiB of a member's heap.
+	// clientWriteBytes replaces writeBytes for a client, and so limits its TLS records. crypto/tls
+	// keeps a buffer of over twice the largest record that a connection has received. After one
+	// large frame from each of 8,000 clients, those buffers would take 300 MiB of a member's heap.
 	clientWriteBytes = 4 << 10
 	// copyBytes is the part of a frame that is copied, to be written together with its header. A
 	// stream holds the copy for as long as its peer does not read.
@@ -110,7 +114,8 @@ func (s *Stream) Peer() transport.Identity { return s.peer }
 // LocalAddr returns this side's network address.
 func (s *Stream) LocalAddr() net.Addr { return s.raw.LocalAddr() }
 
-// Version returns the protocol version to use, which is the lower [Config.Version] of the two sides.
+// Version returns the protocol version to use, which is the lower [Config.Version] of the two
+// sides.
 func (s *Stream) Version() uint16 { return s.version }
 
 // RoundTrip returns an estimate of the round-trip time, which the dialer takes from the fastest
@@ -121,13 +126,14 @@ func (s *Stream) RoundTrip() time.Duration { return s.roundTrip }
 // frame arrives, and thus shows that the peer is sending before Receive returns.
 func (s *Stream) Reads() uint64 { return s.reading.calls.Load() / 2 }
 
-// LastRead returns when the last of the reads that [Stream.Reads] counts has ended. Before the first, it
-// returns the end of the handshake.
+// LastRead returns when the last of the reads that [Stream.Reads] counts has ended. Before the
+// first, it returns the end of the handshake.
 func (s *Stream) LastRead() time.Time { return s.opened.Add(time.Duration(s.lastRead.Load())) }
 
 // WaitExpiring blocks until a dialed stream should be replaced, and then returns true. It returns
 // false once the stream has ended. The caller should dial first, and close this stream only if that
-// succeeds. Otherwise it should call WaitExpiring again, which then waits for up to about 10 seconds.
+// succeeds. Otherwise it should call WaitExpiring again, which then waits for up to about 10
+// seconds.
 //
 // A stream should be replaced at a random time before either side's certificate expires, soon after
 // the local certificate has changed, and when the peer's CA has left the roots.
@@ -201,8 +207,8 @@ func (s *Stream) writeFrame(t frameType, payload []byte) error {
 // [ErrUnreachable] if the peer has become silent, and io.EOF if the peer has closed the stream.
 //
 // meter, if not nil, lets the caller account for a frame that is still arriving. The frame's buffer
-// grows with the data. Before each allocation, and after it has dropped an old buffer, Receive calls
-// meter with the total number of bytes that it then holds. meter may close the stream.
+// grows with the data. Before each allocation, and after it has dropped an old buffer, Receive
+// calls meter with the total number of bytes that it then holds. meter may close the stream.
 func (s *Stream) Receive(limit int, meter func(bytes int)) ([]byte, error) {
 	s.frames.meter = meter
 	for s.ctx.Err() == nil {

@@ -83,9 +83,10 @@ func (r *reloader) serverConfig(ctx context.Context, peer *peerCertificate, step
 	config.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 		steps.answered = true
 		if !isInMemory(c.pair.PrivateKey) {
-			// Suppose that a key store takes 30 ms, and that one step may run at a time. If the wait were
-			// part of the step, the listener would complete 33 handshakes per second while its processors
-			// are idle. The little work between the signature and the next read needs no step.
+			// Suppose that a key store takes 30 ms, and that one step may run at a time. If the
+			// wait were part of the step, the listener would complete 33 handshakes per second
+			// while its processors are idle. The little work between the signature and the next
+			// read needs no step.
 			steps.end()
 		}
 		return pair, nil

@@ -216,7 +216,8 @@ func TestTrust_IncompleteCAFile(t *testing.T) {
 	}
 }
 
-// One side never rotates its certificate. The dialer tries until the last minute, but not in a loop.
+// One side never rotates its certificate. The dialer tries until the last minute, but not in a
+// loop.
 func TestWaitExpiring_SameCertificate(t *testing.T) {
 	withBothDirections(t, func(t *testing.T, c *trustTest) {
 		spec := expiring(c.peerID)

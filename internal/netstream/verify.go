@@ -11,10 +11,10 @@ import (
 const (
 	// maxPresented includes the peer's own certificate.
 	maxPresented = 10
-	// maxUnusedBytes limits the memory of the certificates that do not lead to a root, such as those
-	// that another CA has cross-signed. Anyone can add them to a copy of a member's chain, and
-	// crypto/tls keeps them as long as the connection. A limit on their encoding would not do: an empty
-	// URI has 2 bytes there, and over 150 when parsed.
+	// maxUnusedBytes limits the memory of the certificates that do not lead to a root, such as
+	// those that another CA has cross-signed. Anyone can add them to a copy of a member's chain,
+	// and crypto/tls keeps them as long as the connection. A limit on their encoding would not do:
+	// an empty URI has 2 bytes there, and over 150 when parsed.
 	maxUnusedBytes = 24 << 10
 )
 
@@ -40,12 +40,12 @@ func (c *credentials) verify(presented []*x509.Certificate, usage x509.ExtKeyUsa
 	return chains, nil
 }
 
-// referencedBytes estimates the memory that v refers to through exported fields, which must not form
-// a cycle. Shared memory is counted once for each reference. It uses reflection because
+// referencedBytes estimates the memory that v refers to through exported fields, which must not
+// form a cycle. Shared memory is counted once for each reference. It uses reflection because
 // [x509.Certificate] has some twenty lists, and gains more with new versions of Go.
 //
-// It stops counting a list above maxUnusedBytes. Visiting thousands of names would take several times
-// as long as the rest of the handshake.
+// It stops counting a list above maxUnusedBytes. Visiting thousands of names would take several
+// times as long as the rest of the handshake.
 func referencedBytes(v reflect.Value) int {
 	total := 0
 	switch v.Kind() {

@@ -54,8 +54,8 @@ func processTemplate(t *testing.T, id transport.Identity) *x509.Certificate {
 	return template
 }
 
-// signCert returns a certificate for key, or for a new P-256 key if it is nil. If issuer is nil, the
-// certificate is self-signed.
+// signCert returns a certificate for key, or for a new P-256 key if it is nil. If issuer is nil,
+// the certificate is self-signed.
 func signCert(t *testing.T, issuer *keyedCert, template *x509.Certificate, key crypto.Signer) *keyedCert {
 	t.Helper()
 	if key == nil {
@@ -168,7 +168,8 @@ func TestChain_AcceptsLegitimateChains(t *testing.T) {
 	}
 }
 
-// requireConnects connects two endpoints that present a new certificate for key, followed by issuers.
+// requireConnects connects two endpoints that present a new certificate for key, followed by
+// issuers.
 func requireConnects(t *testing.T, n *testNetwork, roots, issuers []*keyedCert, key crypto.Signer) {
 	credentials := func(id transport.Identity) configOption {
 		leaf := signCert(t, issuers[0], processTemplate(t, id), key)
@@ -202,8 +203,8 @@ func TestChain_AcceptsCertificateThatIsARoot(t *testing.T) {
 	})
 }
 
-// Each case is what a peer without a valid key can present. Any attacker can obtain the genuine chain
-// by connecting to a member.
+// Each case is what a peer without a valid key can present. Any attacker can obtain the genuine
+// chain by connecting to a member.
 func TestChain_RejectsHostileChains(t *testing.T) {
 	withPlaintext(t, func(t *testing.T, n *testNetwork) {
 		root := signCert(t, nil, issuerTemplate("root"), nil)
@@ -211,7 +212,8 @@ func TestChain_RejectsHostileChains(t *testing.T) {
 		victim := n.listener(echoHandler, usingCredentials(transport.Credentials{Certificate: presentedChain(genuine...), Roots: []*x509.Certificate{root.Certificate}}))
 		copied := []*keyedCert{{genuine[0].Certificate, newCurveKey(t, elliptic.P256())}, genuine[1]}
 
-		// withJunk adds a certificate that is smaller than 8 KiB, but many times as large when parsed.
+		// withJunk adds a certificate that is smaller than 8 KiB, but many times as large when
+		// parsed.
 		withJunk := func(fill func(*x509.Certificate)) []*keyedCert {
 			template := issuerTemplate("junk")
 			fill(template)

@@ -65,8 +65,8 @@ func (f failStopFS) OpenDir(name string) (vfs.File, error) {
 	return failStopDir{File: dir, dirSync: f.dirSync}, err
 }
 
-// List hides its error although it only reads. pebble.Open calls it after it has started a flush. On
-// an error, it would close resources that the goroutines of that flush still use.
+// List hides its error although it only reads. pebble.Open calls it after it has started a flush.
+// On an error, it would close resources that the goroutines of that flush still use.
 func (f failStopFS) List(dir string) (names []string, _ error) {
 	f.write(func() (err error) {
 		names, err = f.FS.List(dir)

@@ -36,8 +36,8 @@ func Options(fsys vfs.FS, memTableBytes uint64) *pebble.Options {
 }
 
 // Open opens or creates the database in the directory of h, and makes it report its failures to h.
-// opts must come from [Options], and Open modifies it. Corruption that a read finds fails the store,
-// unless opts has a listener for it.
+// opts must come from [Options], and Open modifies it. Corruption that a read finds fails the
+// store, unless opts has a listener for it.
 //
 // If the disk fails, Open returns the error without losing data, and unlocks the directory. The
 // directory stays locked only if Pebble finds one of its own invariants violated.

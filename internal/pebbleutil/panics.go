@@ -10,8 +10,8 @@ import (
 // This file converts panics into errors, so that a fault in Palisade, Dragonboat or Pebble does
 // not end the program that embeds them.
 
-// CatchPanic returns the result of call, or an error if it panics. A panic that does not carry an ordinary
-// error indicates a bug, so the result then says where it occurred.
+// CatchPanic returns the result of call, or an error if it panics. A panic that does not carry an
+// ordinary error indicates a bug, so the result then says where it occurred.
 func CatchPanic(call func() error) (err error) {
 	defer func() {
 		switch value := recover().(type) {
@@ -27,7 +27,8 @@ func CatchPanic(call func() error) (err error) {
 	return call()
 }
 
-// panicOrigin returns the function and line that began the panic that the caller is recovering from.
+// panicOrigin returns the function and line that began the panic that the caller is recovering
+// from.
 func panicOrigin() string {
 	const maxFrames = 16
 	pcs := make([]uintptr, maxFrames)

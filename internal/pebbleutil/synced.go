@@ -256,15 +256,18 @@ func readSynced(fsys vfs.FS, dir string) (map[string]prefix, error) {
 	return synced, nil
 }
 
-// checkSyncedFileExists returns an error if the SyncedFile of the database in dir is missing, truncated
-// or all zeros, which no crash can cause. Without this check:
+// checkSyncedFileExists returns an error if the SyncedFile of the database in dir is missing,
+// truncated or all zeros, which no crash can cause. Without this check:
 //
-//  1. An operator moves a data directory. The tool is interrupted after the tables and the manifest.
-//  2. The WALs are missing, and so is their record. The rest is a valid database with an earlier state.
+//  1. An operator moves a data directory. The tool is interrupted after the tables and the
+//     manifest.
+//  2. The WALs are missing, and so is their record. The rest is a valid database with an earlier
+//     state.
 //  3. The node has forgotten a lock, and grants its key again.
 //
-// The zeros are left by a tool that sets the length of a file before it writes. Any other checksum mismatch
-// is tolerated: the file is overwritten without a sync, so a power loss may leave parts of two versions.
+// The zeros are left by a tool that sets the length of a file before it writes. Any other checksum
+// mismatch is tolerated: the file is overwritten without a sync, so a power loss may leave parts of
+// two versions.
 func checkSyncedFileExists(fsys vfs.FS, dir string) error {
 	data, err := readSyncedFile(fsys, dir)
 	if err != nil {
@@ -290,8 +293,8 @@ func verifySynced(fsys vfs.FS, dir string) error {
 		got, err := readPrefix(fsys, fsys.PathJoin(dir, name), want.Length)
 		switch {
 		case errors.Is(err, fs.ErrNotExist) && isManifest(name):
-			// Pebble syncs a new manifest before its directory entry, so a power loss can remove it.
-			// Pebble itself notices if the current manifest is missing.
+			// Pebble syncs a new manifest before its directory entry, so a power loss can remove
+			// it. Pebble itself notices if the current manifest is missing.
 		case err != nil:
 			return err
 		case got.Length < want.Length:

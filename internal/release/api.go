@@ -13,9 +13,10 @@ import (
 	"golang.org/x/tools/go/packages"
 )
 
-// checkAPI compares the public API of the working tree with that of the latest release, and prints the
-// differences to out. It returns an error if one of them is incompatible, unless the newest version
-// in the changelog is a later minor release. Before the first release there is nothing to break.
+// checkAPI compares the public API of the working tree with that of the latest release, and prints
+// the differences to out. It returns an error if one of them is incompatible, unless the newest
+// version in the changelog is a later minor release. Before the first release there is nothing to
+// break.
 func checkAPI(repo string, out io.Writer) error {
 	released, err := latestRelease(repo)
 	if err != nil {
@@ -49,7 +50,8 @@ func checkAPI(repo string, out io.Writer) error {
 	return nil
 }
 
-// latestRelease returns the highest version that is tagged in the history of HEAD, or "" if there is none.
+// latestRelease returns the highest version that is tagged in the history of HEAD, or "" if there
+// is none.
 func latestRelease(repo string) (string, error) {
 	shallow, err := run(repo, "git", "rev-parse", "--is-shallow-repository")
 	if err != nil {
@@ -92,8 +94,8 @@ func releasedAPI(repo, version string) (*apidiff.Module, error) {
 	return publicAPI(clone)
 }
 
-// publicAPI returns the importable packages of all published modules. They are released together, so
-// it treats them as one module.
+// publicAPI returns the importable packages of all published modules. They are released together,
+// so it treats them as one module.
 func publicAPI(repo string) (*apidiff.Module, error) {
 	modules, err := publishedModules(repo)
 	if err != nil {

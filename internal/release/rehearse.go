@@ -41,7 +41,8 @@ func rehearse(repo, dir string, out io.Writer) error {
 	return printEnvironment(out, dir, version)
 }
 
-// copyRepository commits the working tree of repo to a new repository, which shares no tags with it.
+// copyRepository commits the working tree of repo to a new repository, which shares no tags with
+// it.
 func copyRepository(repo, clone string) error {
 	files, err := workingFiles(repo)
 	if err != nil {

@@ -234,9 +234,11 @@ func requireVersion(dir, version string) error {
 	})
 }
 
-// dropReplace makes the module in dir use the published root module, which has the given go.sum lines.
+// dropReplace makes the module in dir use the published root module, which has the given go.sum
+// lines.
 func dropReplace(dir string, rootSums []string) error {
-	// Tidy while the directive is there. Without it, the go command would look for the unpublished version.
+	// Tidy while the directive is there. Without it, the go command would look for the unpublished
+	// version.
 	if _, err := run(dir, "go", "mod", "tidy"); err != nil {
 		return err
 	}

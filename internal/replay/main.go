@@ -9,8 +9,8 @@
 //	go run ./internal/replay -seeds 50 -runs 3  # check that each seed gives one hash
 //
 // It builds the simulation with an overlay of the Go runtime; see overlay.go. The installed Go is
-// not modified. The overlay fits one release, which the go command downloads if necessary. The first
-// build compiles every dependency again, and takes a few minutes.
+// not modified. The overlay fits one release, which the go command downloads if necessary. The
+// first build compiles every dependency again, and takes a few minutes.
 //
 // Replay needs Linux. A run repeats only on the same architecture, because each has its own hash
 // function for maps.

@@ -36,14 +36,16 @@ var edits = []edit{
 	insertAfter("runtime/rand.go", "func rand() uint64 {", "if replaying() { return splitMix64(&replay.programRand) }"),
 	{"runtime/select.go", "cheaprandn(", "randn("},
 
-	// Timers that are due together fire in the order of a random rank, which each now draws when it is
-	// created. A select starts its timers in the order of that rank, and not of their addresses. The
-	// order shapes the heap of timers, which decides whether the clock halts at one that was stopped.
+	// Timers that are due together fire in the order of a random rank, which each now draws when it
+	// is created. A select starts its timers in the order of that rank, and not of their addresses.
+	// The order shapes the heap of timers, which decides whether the clock halts at one that was
+	// stopped.
 	insertAfter("runtime/select.go", "func (c *hchan) sortkey() uintptr {", "if c.timer != nil && c.timer.isFake { return uintptr(c.timer.rand) }"),
 	insertAfter("runtime/time.go", "t.isFake = true", "t.rand = uint32(rand())"),
 	{"runtime/time.go", "t.rand = cheaprand()", ""},
 
-	// The order of goroutines. The bubble has its own run queue, which is used when the others are empty.
+	// The order of goroutines. The bubble has its own run queue, which is used when the others are
+	// empty.
 	insertAfter("runtime/proc.go", "func runqput(pp *p, gp *g, next bool) {", "if replayPut(gp) { return }"),
 	{"runtime/proc.go", "runqput(pp, gp, true)\n\t} else {\n\t\tlock(", "runqput(pp, gp, true)\n\t} else if !replayPut(gp) {\n\t\tlock("},
 	{"runtime/proc.go", "// Poll network.\n\t// This netpoll", "if gp := replayGet(); gp != nil { return gp, false, false }\n\t// This netpoll"},
@@ -64,7 +66,8 @@ var edits = []edit{
 	{"internal/runtime/maps/runtime_fast64.go", "typ.Hasher(", "replayHash(typ, "},
 	{"internal/runtime/maps/table.go", "typ.Hasher(", "replayHash(typ, "},
 	{"internal/runtime/maps/table.go", "const maxTableCapacity = 1024", "const maxTableCapacity = 8192"},
-	// Keys with one hash all move to the same half of a table, which would split until memory runs out.
+	// Keys with one hash all move to the same half of a table, which would split until memory runs
+	// out.
 	insertAfter("internal/runtime/maps/table.go", "func (t *table) split(typ *abi.MapType, m *Map) {",
 		`if hashesAddress(typ.Key) { fatal("replay: a map has too many keys with pointers; find the leak, or raise maxTableCapacity") }`),
 

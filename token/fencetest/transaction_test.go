@@ -20,8 +20,8 @@ func (tx fakeTx) Entries(_ context.Context, list string) ([]string, error) {
 	return tx.snapshot[list], nil
 }
 
-// transactFake raises the fence before it takes its snapshot, and checks the fence again at the commit.
-// It treats both forms alike.
+// transactFake raises the fence before it takes its snapshot, and checks the fence again at the
+// commit. It treats both forms alike.
 func transactFake(ctx context.Context, guard Guard, _ Form, w token.Write, fn func(Tx) error) (token.Receipt, error) {
 	g := guard.(*fakeGuard)
 	g.mu.Lock()

@@ -17,9 +17,10 @@ var errReclaimed = errors.New("too many slow requests")
 // their body, waiting for a resource or sending their response.
 //
 // Suppose the budget refused new requests when it is full. A client could then open some
-// connections, stop in the middle of each body, and have every other request refused until they time
-// out. The budget therefore reclaims its oldest requests instead. It also charges only for bytes that
-// have arrived. To reclaim a request, a client must thus fill the whole budget while that request lasts.
+// connections, stop in the middle of each body, and have every other request refused until they
+// time out. The budget therefore reclaims its oldest requests instead. It also charges only for
+// bytes that have arrived. To reclaim a request, a client must thus fill the whole budget while
+// that request lasts.
 type budget struct {
 	limit int64
 

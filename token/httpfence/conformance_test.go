@@ -59,7 +59,8 @@ func TestGuard_Conformance(t *testing.T) {
 	})
 }
 
-// listService is an unguarded HTTP service that appends entries to lists. The zero value is ready to use.
+// listService is an unguarded HTTP service that appends entries to lists. The zero value is ready
+// to use.
 type listService struct {
 	mu    sync.Mutex
 	lists map[string][]string

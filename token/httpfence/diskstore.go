@@ -61,18 +61,19 @@ type DiskStore struct {
 	// files is locked, by resource, to replace or delete a file.
 	files guard.KeyMutex
 
-	// lastDurable maps each resource whose latest Save has failed to the lower of its old and its new
-	// fence. A crash can leave either in the file, so only the lower one is certain to hold.
+	// lastDurable maps each resource whose latest Save has failed to the lower of its old and its
+	// new fence. A crash can leave either in the file, so only the lower one is certain to hold.
 	//
-	// Suppose that the fence is 33. A Save of token 34 renames its file into place, and then fails to
-	// sync the directory. The client retries. If Load returned 34 from the file, the guard would see no need
-	// to save, and run the write. A power loss could then bring back the old file, and the guard
-	// would accept token 33 again. Load returns 33 instead, so the retry repeats the whole Save.
+	// Suppose that the fence is 33. A Save of token 34 renames its file into place, and then fails
+	// to sync the directory. The client retries. If Load returned 34 from the file, the guard would
+	// see no need to save, and run the write. A power loss could then bring back the old file, and
+	// the guard would accept token 33 again. Load returns 33 instead, so the retry repeats the
+	// whole Save.
 	lastDurable sync.Map
 }
 
-// OpenDiskStore opens the store in dir, and locks the directory until [DiskStore.Close] is called or
-// the process exits. It returns [ErrInUse] if the directory is already locked.
+// OpenDiskStore opens the store in dir, and locks the directory until [DiskStore.Close] is called
+// or the process exits. It returns [ErrInUse] if the directory is already locked.
 //
 // The directory must exist. If it were created here, a mistyped path would act as an empty store,
 // which accepts any token. A relative dir is resolved once, so a later change of the working
@@ -101,8 +102,8 @@ func openDiskStore(dir string, syncDir func(string) error) (*DiskStore, error) {
 	if !locked {
 		return nil, ErrInUse
 	}
-	// The previous process may have been killed between a rename and the sync of the directory. Load
-	// would then return a fence that is not durable yet; see lastDurable.
+	// The previous process may have been killed between a rename and the sync of the directory.
+	// Load would then return a fence that is not durable yet; see lastDurable.
 	if err := syncDir(dir); err != nil {
 		return nil, errors.Join(err, lock.Unlock())
 	}
@@ -224,7 +225,8 @@ func (s *DiskStore) path(resource string) string {
 	return filepath.Join(s.dir, hex.EncodeToString(hash[:]))
 }
 
-// fenceHeaderFormat is the format of the lines that begin a resource's file. The resource's name and a checksum follow it.
+// fenceHeaderFormat is the format of the lines that begin a resource's file. The resource's name
+// and a checksum follow it.
 const fenceHeaderFormat = "httpfence 1\nfence %d\n"
 
 func encodeFence(resource string, fence token.Token) []byte {

@@ -295,8 +295,8 @@ func isCancellation(ctx context.Context, err error) bool {
 
 // cancellation returns the error of a canceled context with its cause, such as the loss of a lease.
 func cancellation(ctx context.Context) error {
-	// An errgroup cancels its context with the first error. If that is a stale token for resource a, the
-	// canceled call for resource b must not match it.
+	// An errgroup cancels its context with the first error. If that is a stale token for resource
+	// a, the canceled call for resource b must not match it.
 	cause := context.Cause(ctx)
 	for _, result := range []error{ErrUnavailable, token.ErrStale, token.ErrInvalid, token.ErrFenceChanged, context.DeadlineExceeded} {
 		if errors.Is(cause, result) {
@@ -328,8 +328,9 @@ func (g *Guard) verify(ctx context.Context, w token.Write) error {
 // ResetFence lowers the fence of r.Resource from r.From to r.To. See [token.Reset] for when and
 // how to do that safely. It blocks until the resource is free or ctx is done.
 //
-// It returns [token.ErrFenceChanged] if the fence is another one, and [token.ErrInvalid] if r
-// is invalid. Other errors wrap [context.Canceled] or [ErrUnavailable], and the call can then be retried.
+// It returns [token.ErrFenceChanged] if the fence is another one, and [token.ErrInvalid] if r is
+// invalid. Other errors wrap [context.Canceled] or [ErrUnavailable], and the call can then be
+// retried.
 func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
 	if err := r.Validate(); err != nil {
 		return err

@@ -25,8 +25,8 @@ var headerConfig = httpfence.Config{
 	Safe: func(r *http.Request) bool { return r.Method == http.MethodGet && r.Header.Get("X-Action") == "" },
 }
 
-// newGuardedProxy returns a guarded handler that forwards requests, and a channel of what the upstream
-// service receives. That service uses HTTP/2, which can carry trailers in any request.
+// newGuardedProxy returns a guarded handler that forwards requests, and a channel of what the
+// upstream service receives. That service uses HTTP/2, which can carry trailers in any request.
 func newGuardedProxy(t *testing.T) (*service, <-chan *http.Request) {
 	received := make(chan *http.Request, 100)
 	upstream := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {

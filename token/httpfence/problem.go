@@ -135,10 +135,10 @@ const problemMediaType = "application/problem+json"
 
 const maxProblemBytes = 64 << 10
 
-// Error returns a [*Problem] if resp is a guard's problem document, and closes
-// the body. For any other response it returns nil and leaves the body readable. A
-// truncated or malformed problem document returns [token.ErrUnknownOutcome]. So does every rejection of
-// a HEAD request, whose response has no body: use resp.StatusCode for those.
+// Error returns a [*Problem] if resp is a guard's problem document, and closes the body. For any
+// other response it returns nil and leaves the body readable. A truncated or malformed problem
+// document returns [token.ErrUnknownOutcome]. So does every rejection of a HEAD request, whose
+// response has no body: use resp.StatusCode for those.
 //
 // A nil result does not mean that the request has succeeded, so check resp.StatusCode too.
 func Error(resp *http.Response) error {

@@ -21,7 +21,8 @@ import (
 // future is a cutoff at which every low fence is prunable, whenever it was used.
 var future = time.Date(2200, time.January, 1, 0, 0, 0, 0, time.UTC)
 
-// forEachStore runs test in virtual time. Each call of restart returns a new guard on the same data.
+// forEachStore runs test in virtual time. Each call of restart returns a new guard on the same
+// data.
 func forEachStore(t *testing.T, test func(t *testing.T, restart func() *Guard)) {
 	for _, kind := range []string{"memory", "disk"} {
 		t.Run(kind, func(t *testing.T) {

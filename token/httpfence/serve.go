@@ -237,8 +237,9 @@ func (x *exchange) reject(w token.Write, err error) *Problem {
 		x.notify = func() { x.cfg.OnStale(stale) }
 		p = staleProblem(stale)
 	case !errors.Is(err, ErrUnavailable):
-		// Guard.accept wraps every failure of the store or the verifier in ErrUnavailable, so the client
-		// has canceled its request. If that were logged, any client could make the store look broken.
+		// Guard.accept wraps every failure of the store or the verifier in ErrUnavailable, so the
+		// client has canceled its request. If that were logged, any client could make the store
+		// look broken.
 		p = kindStore.problem("the request was canceled")
 	default:
 		x.notify = func() {

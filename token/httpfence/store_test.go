@@ -121,8 +121,8 @@ func TestDiskStore_FailedSaveIsNotLoaded(t *testing.T) {
 	requireFence(t, s, "a", 34)
 }
 
-// The failed Save has replaced the file, so a restart would end a fence of 100. A write with that token must
-// therefore not run without another Save.
+// The failed Save has replaced the file, so a restart would end a fence of 100. A write with that
+// token must therefore not run without another Save.
 func TestDiskStore_FailedResetIsLoaded(t *testing.T) {
 	s := openDisk(t, t.TempDir())
 	require.NoError(t, s.Save(t.Context(), "a", 100))

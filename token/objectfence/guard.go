@@ -108,8 +108,8 @@ func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
 		return err
 	}
 	// Suppose a Put has uploaded its version when the fence becomes too high. DeleteUnreferenced
-	// deletes the version, because its token is stale. After the reset the token may pass again, and
-	// Put would commit a missing object. Replacing all swap IDs prevents that; see isPending.
+	// deletes the version, because its token is stale. After the reset the token may pass again,
+	// and Put would commit a missing object. Replacing all swap IDs prevents that; see isPending.
 	swaps := make([]string, maxSwaps)
 	for i := range swaps {
 		id, err := newID()
@@ -226,7 +226,8 @@ func raise(cur state, w token.Write) *pointer {
 // Update is the result of the change function passed to [Guard.Do].
 type Update struct {
 	// Body is the new content, at most MaxObjectBytes long. To erase existing content, use an empty
-	// slice. A nil one then fails with [token.ErrInvalid], because a zero Update looks like no change.
+	// slice. A nil one then fails with [token.ErrInvalid], because a zero Update looks like no
+	// change.
 	Body []byte
 	// Value is returned in the receipt. It is at most MaxValueBytes long.
 	Value []byte

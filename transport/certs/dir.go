@@ -49,8 +49,9 @@ type Request struct {
 	Admins  []string // names; see transport.Identity.URI
 
 	// Validity is the lifetime of new certificates, limited by the CA's. The default is
-	// DefaultValidity. Certificates are backdated by a day, which counts as part of their lifetime for
-	// [transport.Expiry]. With 8 hours or less, the warnings about their expiry thus start at once.
+	// DefaultValidity. Certificates are backdated by a day, which counts as part of their lifetime
+	// for [transport.Expiry]. With 8 hours or less, the warnings about their expiry thus start at
+	// once.
 	Validity time.Duration
 
 	// Reissue replaces the listed certificates if they exist. Their keys do not change.

@@ -17,8 +17,8 @@ type process struct{ pid, parent, group int }
 
 // descendants finds and signals the descendants of this process.
 //
-// It signals whole process groups where it can. A process may start a child and exit, the child
-// may do the same, and so on, faster than a scan. A signal to a process ID from the scan then always
+// It signals whole process groups where it can. A process may start a child and exit, the child may
+// do the same, and so on, faster than a scan. A signal to a process ID from the scan then always
 // comes too late. A signal to the group reaches whichever process is current.
 //
 // Only group IDs are kept between scans. The system does not reuse the ID of a group that has a

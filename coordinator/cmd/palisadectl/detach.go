@@ -49,7 +49,8 @@ As for run, the exit code is 124 if the lock was not acquired, and 125 for other
 	return cmd
 }
 
-// detach detaches lease and prints its handle. If either fails, it releases the lock, which nobody else could.
+// detach detaches lease and prints its handle. If either fails, it releases the lock, which nobody
+// else could.
 func (c *cli) detach(ctx context.Context, client *coordinator.Coordinator, lease *coordinator.Lease, d time.Duration) error {
 	// If the reader of the output has exited, SIGPIPE would end this process before that release.
 	brokenPipe := make(chan os.Signal, 1)

@@ -15,8 +15,9 @@ const signalDeliveryLimit = time.Second
 // dieOf ends this process with one of interruptSignals. It returns if the signal has no effect.
 //
 // An exit code of 128+N is not the same. The user presses Ctrl-C while a Bash script waits for
-// palisadectl, and both get SIGINT. If palisadectl then exits normally, with any code, Bash concludes
-// that the program uses Ctrl-C for its own purposes, as an editor does, and runs the next line.
+// palisadectl, and both get SIGINT. If palisadectl then exits normally, with any code, Bash
+// concludes that the program uses Ctrl-C for its own purposes, as an editor does, and runs the next
+// line.
 //
 // Bash also continues if it did not get SIGINT itself. That happens if the command's process group
 // has the terminal. With wholeGroup, the signal therefore goes to this process's group, as it would

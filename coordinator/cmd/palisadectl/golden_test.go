@@ -12,7 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Scripts depend on the names and types of the JSON fields. A release that adds fields lists them in a new file.
+// Scripts depend on the names and types of the JSON fields. A release that adds fields lists them
+// in a new file.
 func TestGolden_JSONFields(t *testing.T) {
 	var got []string
 	for command, view := range map[string]any{

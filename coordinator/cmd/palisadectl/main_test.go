@@ -342,7 +342,8 @@ func TestExecute_Errors(t *testing.T) {
 	expect(t, "run k -- ./main.go", exitCannotExec)
 
 	down := "--insecure --cluster c --command-timeout 10ms --endpoints " + testutil.ReserveAddrs(t, 1)[0]
-	// On real time, the timeout could pass before the first request, which would then have no cause to report.
+	// On real time, the timeout could pass before the first request, which would then have no cause
+	// to report.
 	synctest.Test(t, func(t *testing.T) {
 		expect(t, down+" status", exitUnavailable, "--endpoints")
 		expect(t, down+" lock watch k", exitUnavailable)

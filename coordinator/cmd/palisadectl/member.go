@@ -181,8 +181,9 @@ func (c *cli) follow(ctx context.Context, cluster func(context.Context) (admin.C
 	}
 }
 
-// progress describes the steps that a change waits for. A resize concerns every member. For other changes, a
-// step on another member may be half of a replica move, so it counts too, unless it is blocked.
+// progress describes the steps that a change waits for. A resize concerns every member. For other
+// changes, a step on another member may be half of a replica move, so it counts too, unless it is
+// blocked.
 func progress(info admin.Cluster, ch change) (lines []string) {
 	for _, p := range info.Pending {
 		concerned := p.Node == ch.Member || ch.Op == "resize"

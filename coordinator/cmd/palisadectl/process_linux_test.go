@@ -126,7 +126,8 @@ func TestRun_ProcessTree(t *testing.T) {
 	})
 	t.Run("descendant forks while it is killed", func(t *testing.T) {
 		testutil.Integration(t)
-		// Each process starts the next one and exits. The chain ends when the test closes the input.
+		// Each process starts the next one and exits. The chain ends when the test closes the
+		// input.
 		const chain = `trap "" TERM; echo "group $$ ready"; next() { read -t 0 <&3 || next & }; next`
 		p := startRun(t, grace, `exec 3<&0; setsid bash -c '`+chain+`'; exec `+job)
 		group := p.pids("group", 1)[0]

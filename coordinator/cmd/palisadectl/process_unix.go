@@ -23,7 +23,8 @@ var commandSignals = []os.Signal{syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWI
 var stopSignals = []os.Signal{syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU}
 
 // processTree is a command and all its descendants. They run under a reaper; see runReaper. It
-// reaps all children of this process and changes signal dispositions, so a process can have only one.
+// reaps all children of this process and changes signal dispositions, so a process can have only
+// one.
 type processTree struct {
 	reaper       int // process ID
 	reaperExited bool
@@ -42,7 +43,8 @@ type processTree struct {
 }
 
 // startProcessTree starts argv with additional environment variables. It does not wait for the
-// command to start, so status may report that it could not be executed. For limit, see setTimeLimit.
+// command to start, so status may report that it could not be executed. For limit, see
+// setTimeLimit.
 func startProcessTree(argv, env []string, limit time.Duration) (*processTree, error) {
 	// These signals would stop the renewals. They are caught and dropped, because the
 	// command would inherit ignored signals.

@@ -44,7 +44,8 @@ func requireQuorum(ctx context.Context, client *coordinator.Coordinator, needs g
 	return exitf(exitUnavailable, "%s: see 'palisadectl status'", problem)
 }
 
-// callUntilProblem calls fn, and cancels it if watch finds a problem first. watch must return "" once its context is done.
+// callUntilProblem calls fn, and cancels it if watch finds a problem first. watch must return ""
+// once its context is done.
 func callUntilProblem(ctx context.Context, watch func(context.Context) string, fn func(context.Context) error) (problem string, _ error) {
 	ctx, cancel := context.WithCancel(ctx)
 	found := make(chan string, 1)
@@ -57,14 +58,16 @@ func callUntilProblem(ctx context.Context, watch func(context.Context) string, f
 	return <-found, err
 }
 
-// describeTimeout limits one poll. Describe waits half of it for a quorum, and then asks any member.
+// describeTimeout limits one poll. Describe waits half of it for a quorum, and then asks any
+// member.
 const describeTimeout = time.Second
 
-// awaitQuorumProblem polls until a needed group has no quorum, and returns the reason. It returns ""
-// once ctx is done.
+// awaitQuorumProblem polls until a needed group has no quorum, and returns the reason. It returns
+// "" once ctx is done.
 //
-// An election is no such problem, because a majority of the voters keeps running. But a member that has
-// just started reports its peers as unreachable until it hears from them, so two polls in a row must agree.
+// An election is no such problem, because a majority of the voters keeps running. But a member that
+// has just started reports its peers as unreachable until it hears from them, so two polls in a row
+// must agree.
 func awaitQuorumProblem(ctx context.Context, client *coordinator.Coordinator, needs groupFilter) string {
 	lostBefore := false
 	for pause(ctx) {

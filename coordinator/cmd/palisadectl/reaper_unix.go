@@ -94,7 +94,8 @@ type reaper struct {
 // move on to init, and still run when the lock expires. With two subreapers, the one that survives
 // finds and kills the tree.
 func runReaper(requestPipe, reportPipe *os.File) error {
-	// A service manager may signal all processes of the service. The reaper must outlast the others.
+	// A service manager may signal all processes of the service. The reaper must outlast the
+	// others.
 	notify(make(chan os.Signal, 1), slices.Concat(interruptSignals, stopSignals)...)
 	childChanged := make(chan os.Signal, 1)
 	signal.Notify(childChanged, syscall.SIGCHLD)
@@ -257,7 +258,8 @@ func (r *reaper) signalCommandGroup(s syscall.Signal) {
 }
 
 // restoreTerminal returns the terminal to the caller if its foreground group has exited. That need
-// not be the command's group: a shell may have passed the terminal to a job before both were killed.
+// not be the command's group: a shell may have passed the terminal to a job before both were
+// killed.
 func (r *reaper) restoreTerminal() {
 	if !r.ownsTerminal {
 		return

@@ -66,7 +66,8 @@ func newAutoRepairView(a admin.AutoRepair) autoRepairView {
 	return v
 }
 
-// autoRepairSummary returns the setting and the nonzero totals, as in "on (exchange: 1, replace: 2)".
+// autoRepairSummary returns the setting and the nonzero totals, as in "on (exchange: 1, replace:
+// 2)".
 func autoRepairSummary(a admin.AutoRepair) string {
 	setting := "on"
 	if a.Disabled {
@@ -87,7 +88,8 @@ func autoRepairSummary(a admin.AutoRepair) string {
 // repairsShown limits the rows of repairTable. The JSON output has all that the cluster remembers.
 const repairsShown = 5
 
-// repairTable lists the latest automatic repairs, if there are any. It omits handovers, which every rollout causes.
+// repairTable lists the latest automatic repairs, if there are any. It omits handovers, which every
+// rollout causes.
 func repairTable(t table, info admin.Cluster) {
 	routine := func(r admin.Repair) bool { return r.Action == admin.RepairHandover }
 	repairs := slices.DeleteFunc(slices.Clone(info.AutoRepair.Recent), routine)

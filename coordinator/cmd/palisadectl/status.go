@@ -111,7 +111,8 @@ var exitCodes = map[admin.Health]int{
 	admin.Unknown:     exitUnavailable,
 }
 
-// diagnose returns the diagnosis of a result of admin.Describe, which is stale only if group 1 has failed to confirm it.
+// diagnose returns the diagnosis of a result of admin.Describe, which is stale only if group 1 has
+// failed to confirm it.
 func diagnose(info admin.Cluster) admin.Diagnosis {
 	d := info.Diagnose()
 	if info.Stale && d.Health != admin.Unavailable {
@@ -168,8 +169,8 @@ func (c *cli) readCluster(ctx context.Context, client *coordinator.Coordinator) 
 	return info, err
 }
 
-// awaitOutage returns the client's Status.Outage, which is set if it reaches processes but no member. It
-// returns "" once ctx is done.
+// awaitOutage returns the client's Status.Outage, which is set if it reaches processes but no
+// member. It returns "" once ctx is done.
 func awaitOutage(ctx context.Context, client *coordinator.Coordinator) string {
 	// The first answer may come from a spare that is cut off from a healthy cluster.
 	const memberDelay = 2 * time.Second

@@ -47,8 +47,8 @@ var _ gocron.Elector = (*Elector)(nil)
 // that starts immediately is not skipped by every scheduler. ctx limits only that wait. The caller
 // must eventually call Shutdown.
 //
-// The options and errors are those of [election.New] and [election.Election.Run]. An error that ends the
-// campaign later, such as that of a wait timeout, is logged to [slog.Default].
+// The options and errors are those of [election.New] and [election.Election.Run]. An error that
+// ends the campaign later, such as that of a wait timeout, is logged to [slog.Default].
 func NewElector(ctx context.Context, c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOption) (*Elector, error) {
 	if ctx == nil || c == nil {
 		return nil, fmt.Errorf("gocronlock: %w: context or coordinator is nil", coordinator.ErrInvalid)

@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// longestHold limits how long a run blocks Job.RunNow, since only an administrator can end a hold early.
+	// longestHold limits how long a run blocks Job.RunNow, since only an administrator can end a
+	// hold early.
 	longestHold = 5 * time.Minute
 	retryDelay  = 100 * time.Millisecond
 )
@@ -61,8 +62,8 @@ var _ gocron.Locker = (*Locker)(nil)
 // are skipped after a process crashes during a run. WithMinHold is overridden. WithShared,
 // WithSharedKeys, WithPermits and WithRequestID are invalid.
 //
-// NewLocker returns [coordinator.ErrInvalid] if prefix is empty, interval is below 10 ms or an option is invalid.
-// A client knows the cluster's limits only once it has connected.
+// NewLocker returns [coordinator.ErrInvalid] if prefix is empty, interval is below 10 ms or an
+// option is invalid. A client knows the cluster's limits only once it has connected.
 func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration, opts ...coordinator.AcquireOption) (*Locker, error) {
 	switch {
 	case c == nil || prefix == "":

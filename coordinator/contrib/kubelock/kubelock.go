@@ -7,17 +7,18 @@
 // sleeps for RetryPeriod and then retries for RenewDeadline. Each update therefore reserves the key
 // for longer than that: 2 × (LeaseDuration + 1s), with LeaseDuration rounded down to seconds. This
 // covers all timings that client-go accepts. The lease's TTL is 1.25 times the reservation, and the
-// cluster and the client's policy must allow it. The default MaxTTL allows a LeaseDuration of up to 23s.
+// cluster and the client's policy must allow it. The default MaxTTL allows a LeaseDuration of up to
+// 23s.
 //
 // With the usual 15s, 10s and 2s, the reservation is 32s and the TTL is 40s. A partitioned leader
 // stops 12s after its last update, which leaves 20s for its work to end.
 //
 // # Pauses
 //
-// If a process pauses for longer than those 20s, another may be elected. When the first resumes, its
-// elector still leads for up to RetryPeriod + RenewDeadline, and a lock cannot shorten that. Use
-// [Lock.Lease] to stop the work sooner and to fence its writes. The Kubernetes API does not check
-// fencing tokens.
+// If a process pauses for longer than those 20s, another may be elected. When the first resumes,
+// its elector still leads for up to RetryPeriod + RenewDeadline, and a lock cannot shorten that.
+// Use [Lock.Lease] to stop the work sooner and to fence its writes. The Kubernetes API does not
+// check fencing tokens.
 package kubelock
 
 import (
@@ -35,11 +36,12 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 )
 
-// A Lock is a [resourcelock.Interface] for one elector. Coordinated leader election is not supported.
-// Lease may be called from any goroutine.
+// A Lock is a [resourcelock.Interface] for one elector. Coordinated leader election is not
+// supported. Lease may be called from any goroutine.
 //
-// ReleaseOnCancel does not free the key, because the elector acts on it before its work has stopped.
-// Use [Lock.Run], or call [Lock.Release]. Otherwise the key is released when its reservation ends.
+// ReleaseOnCancel does not free the key, because the elector acts on it before its work has
+// stopped. Use [Lock.Run], or call [Lock.Release]. Otherwise the key is released when its
+// reservation ends.
 type Lock struct {
 	c             *coordinator.Coordinator
 	key           string
@@ -70,12 +72,14 @@ func (t *term) held() bool { return t != nil && t.lease.Held() }
 // New returns a Lock for key. Keep c open until the elector and its work have stopped.
 //
 // identity is 1 to 1,024 bytes, such as the name of the pod. It becomes the lease's metadata.
-// Candidates with equal identities still exclude each other. leaseDuration is the LeaseDuration of the elector.
+// Candidates with equal identities still exclude each other. leaseDuration is the LeaseDuration of
+// the elector.
 //
-// An elector retries every error indefinitely. So New tries the key once, and returns [coordinator.ErrInvalid] or
-// [coordinator.ErrPermissionDenied] if no election could succeed. It blocks like [coordinator.Coordinator.TryAcquire].
-// An outage is no error, because the cluster may need this process. A client then leaves the check to [Lock.Run].
-// If ctx ends first, New can return its error.
+// An elector retries every error indefinitely. So New tries the key once, and returns
+// [coordinator.ErrInvalid] or [coordinator.ErrPermissionDenied] if no election could succeed. It
+// blocks like [coordinator.Coordinator.TryAcquire]. An outage is no error, because the cluster may
+// need this process. A client then leaves the check to [Lock.Run]. If ctx ends first, New can
+// return its error.
 func New(ctx context.Context, c *coordinator.Coordinator, key, identity string, leaseDuration time.Duration) (*Lock, error) {
 	if c == nil || identity == "" || leaseDuration <= 0 {
 		return nil, fmt.Errorf("kubelock: %w: a coordinator, an identity and a positive LeaseDuration are required", coordinator.ErrInvalid)
@@ -92,13 +96,15 @@ func New(ctx context.Context, c *coordinator.Coordinator, key, identity string, 
 	return l, nil
 }
 
-// reservationFor returns how long an update reserves the key. An elector's record has only LeaseDuration, rounded
-// down. NewLeaderElector checks that RetryPeriod and RenewDeadline are each shorter than LeaseDuration.
+// reservationFor returns how long an update reserves the key. An elector's record has only
+// LeaseDuration, rounded down. NewLeaderElector checks that RetryPeriod and RenewDeadline are each
+// shorter than LeaseDuration.
 func reservationFor(leaseDuration time.Duration) time.Duration {
 	return 2 * (leaseDuration.Truncate(time.Second) + time.Second)
 }
 
-// stopIfPermanent ends any call of Run if a retry cannot overcome err. The elector would log it and retry indefinitely.
+// stopIfPermanent ends any call of Run if a retry cannot overcome err. The elector would log it and
+// retry indefinitely.
 func (l *Lock) stopIfPermanent(err error) {
 	if errors.Is(err, coordinator.ErrInvalid) || errors.Is(err, coordinator.ErrPermissionDenied) || errors.Is(err, coordinator.ErrClosed) {
 		l.stopRun(err)
@@ -118,15 +124,16 @@ func (l *Lock) acquire(ctx context.Context, leaseDuration time.Duration) (*coord
 	return lease, err
 }
 
-// Run is like [leaderelection.RunOrDie], but frees the key as soon as the work has stopped. It sets config.Lock,
-// and config.LeaseDuration if that is zero. The context of OnStartedLeading is also canceled if the lease is lost.
-// OnStartedLeading must block until its work has stopped: when it returns, the leadership ends. Until then
-// Run keeps the key, however long that takes, unless the lease is lost or the process pauses; see Pauses in the
-// package comment. Before it frees the key, it also waits for OnStoppedLeading to return.
+// Run is like [leaderelection.RunOrDie], but frees the key as soon as the work has stopped. It sets
+// config.Lock, and config.LeaseDuration if that is zero. The context of OnStartedLeading is also
+// canceled if the lease is lost. OnStartedLeading must block until its work has stopped: when it
+// returns, the leadership ends. Until then Run keeps the key, however long that takes, unless the
+// lease is lost or the process pauses; see Pauses in the package comment. Before it frees the key,
+// it also waits for OnStoppedLeading to return.
 //
 // Run returns nil after ctx is done, or OnStartedLeading has returned by itself. It returns
-// [coordinator.ErrLeaseLost] if the leadership was lost, and fails like [New] if config is invalid or no
-// election can succeed, as after [coordinator.Coordinator.Close].
+// [coordinator.ErrLeaseLost] if the leadership was lost, and fails like [New] if config is invalid
+// or no election can succeed, as after [coordinator.Coordinator.Close].
 func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConfig) error {
 	config.Lock = l
 	config.LeaseDuration = cmp.Or(config.LeaseDuration, l.leaseDuration)
@@ -139,8 +146,9 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	l.stopRun = stop
-	// The elector calls OnStartedLeading on a new goroutine, which may start only after the elector has
-	// stopped. So the work holds a semaphore, which Run takes and keeps before it frees the key.
+	// The elector calls OnStartedLeading on a new goroutine, which may start only after the elector
+	// has stopped. So the work holds a semaphore, which Run takes and keeps before it frees the
+	// key.
 	working := make(chan struct{}, 1)
 	config.Callbacks.OnStartedLeading = func(ctx context.Context) {
 		select {
@@ -159,9 +167,9 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 		}
 	}
 	config.Callbacks.OnStoppedLeading = func() {
-		// The elector makes no more updates. If the work outlasted the last reservation, the timer would
-		// release the key, and a second leader would start beside it. onStopped may wait for that work,
-		// so stop the timer first.
+		// The elector makes no more updates. If the work outlasted the last reservation, the timer
+		// would release the key, and a second leader would start beside it. onStopped may wait for
+		// that work, so stop the timer first.
 		if t := l.term.Load(); t != nil {
 			t.expiry.Stop()
 		}
@@ -197,8 +205,8 @@ var (
 )
 
 // Lease returns the latest lease, which may have ended, or nil if there has been none. It does not
-// change while the elector leads. Use it to fence writes. Without [Lock.Run], call its Bind method to stop the work
-// as soon as it is lost or revoked.
+// change while the elector leads. Use it to fence writes. Without [Lock.Run], call its Bind method
+// to stop the work as soon as it is lost or revoked.
 func (l *Lock) Lease() *coordinator.Lease {
 	if t := l.term.Load(); t != nil {
 		return t.lease
@@ -207,7 +215,8 @@ func (l *Lock) Lease() *coordinator.Lease {
 }
 
 // Release frees the key for the next leader. Call it after the elector and its work have stopped.
-// It blocks and fails like [coordinator.Lease.Release], and does nothing if there has been no lease.
+// It blocks and fails like [coordinator.Lease.Release], and does nothing if there has been no
+// lease.
 func (l *Lock) Release(ctx context.Context) error {
 	if lease := l.Lease(); lease != nil {
 		return lease.Release(ctx)
@@ -230,8 +239,9 @@ func (l *Lock) Get(ctx context.Context) (*resourcelock.LeaderElectionRecord, []b
 
 // holder returns the identity for Get.
 //
-// It must not block while the elector leads. With ReleaseOnCancel, an elector that has failed to renew
-// calls Get before it cancels its work. In a partition, a query would delay that beyond the reservation.
+// It must not block while the elector leads. With ReleaseOnCancel, an elector that has failed to
+// renew calls Get before it cancels its work. In a partition, a query would delay that beyond the
+// reservation.
 func (l *Lock) holder(ctx context.Context) (string, error) {
 	switch {
 	case l.term.Load().held():

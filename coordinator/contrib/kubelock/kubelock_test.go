@@ -107,7 +107,8 @@ func TestLock_LeadersDoNotOverlap(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c, a, b := elect(t)
 				a.afterUpdate <- func() { fault(t, c, a) }
-				// b polls, so it could miss a short overlap. A waiter gets the key as soon as it is free.
+				// b polls, so it could miss a short overlap. A waiter gets the key as soon as it is
+				// free.
 				ctx, cancel := context.WithTimeout(t.Context(), failover)
 				defer cancel()
 				start := time.Now()

@@ -14,18 +14,21 @@ import (
 // Admin is what package admin and the other tools for operators need of a process. A parameter op
 // becomes the Op of the *coordinator.Error.
 type Admin interface {
-	// ChangeCatalog commits a change, and sets its ID and By. It blocks and fails like admin.Resize.
+	// ChangeCatalog commits a change, and sets its ID and By. It blocks and fails like
+	// admin.Resize.
 	ChangeCatalog(ctx context.Context, op string, ch catalog.Change) error
-	// RaiseTokens sends r to every group, and sets its Group and By. It blocks and fails like admin.RaiseTokens.
+	// RaiseTokens sends r to every group, and sets its Group and By. It blocks and fails like
+	// admin.RaiseTokens.
 	RaiseTokens(ctx context.Context, op string, r protocol.TokenRaise) error
 	// Describe implements admin.Describe.
 	Describe(ctx context.Context, op string) (status catalog.Status, stale bool, err error)
 	// DescribeLocal implements admin.DescribeLocal. It returns false on a client.
 	DescribeLocal() (catalog.Status, bool)
-	// WaitReconciled implements admin.WaitReconciled. describe formats the pending steps for the error.
+	// WaitReconciled implements admin.WaitReconciled. describe formats the pending steps for the
+	// error.
 	WaitReconciled(ctx context.Context, op string, describe func(catalog.Status) string) error
-	// ReadUsage reads the usage of all groups and the connections of all members. It blocks and fails like
-	// admin.Clients.
+	// ReadUsage reads the usage of all groups and the connections of all members. It blocks and
+	// fails like admin.Clients.
 	ReadUsage(ctx context.Context, op string) (protocol.Usage, error)
 	// SeedsClient returns the means by which the process asks the nodes for their states. It
 	// fails if the Coordinator is closed.
@@ -35,18 +38,18 @@ type Admin interface {
 	ClusterName() string
 	// PolicyMaxTTL returns the MaxTTL of the process's last known policy, or 0 if there is none.
 	PolicyMaxTTL() time.Duration
-	// UnavailableGroups returns all groups that the process cannot reach. Ready names only the first, and
-	// none if it has another reason to fail.
+	// UnavailableGroups returns all groups that the process cannot reach. Ready names only the
+	// first, and none if it has another reason to fail.
 	UnavailableGroups() []int
-	// HotKeys returns protocol.Host.HotKeys for all hosted groups. They are not part of Status, which
-	// programs log and export, because keys may be sensitive.
+	// HotKeys returns protocol.Host.HotKeys for all hosted groups. They are not part of Status,
+	// which programs log and export, because keys may be sensitive.
 	HotKeys() []protocol.HotKey
 	// Counters returns the totals that tests check.
 	Counters() Counters
 }
 
-// An AdminHolder is embedded in coordinator.Coordinator. Its only method is unexported, so it adds nothing
-// to the public API.
+// An AdminHolder is embedded in coordinator.Coordinator. Its only method is unexported, so it adds
+// nothing to the public API.
 type AdminHolder struct{ value Admin }
 
 // HoldAdmin returns an AdminHolder for a.

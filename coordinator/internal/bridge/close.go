@@ -21,8 +21,8 @@ const (
 	storageStopTimeout = 28 * time.Second
 )
 
-// StopTimeout returns how long Close waits for closing the sessions, transferring leadership and stopping
-// the storage, together.
+// StopTimeout returns how long Close waits for closing the sessions, transferring leadership and
+// stopping the storage, together.
 func StopTimeout(election time.Duration) time.Duration {
 	return (CloseSessionElections+ResignElections)*election + storageStopTimeout
 }

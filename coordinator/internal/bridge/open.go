@@ -14,21 +14,23 @@ import (
 )
 
 // An Opener reads configurations and starts members, for package member and palisadectl. Config is
-// coordinator.ClientConfig and Coordinator is *coordinator.Coordinator, which this package cannot import.
+// coordinator.ClientConfig and Coordinator is *coordinator.Coordinator, which this package cannot
+// import.
 type Opener[Config, Coordinator any] interface {
 	// OpenMember implements member.Open. It uses the fields of cfg that member.Config also has.
 	OpenMember(ctx context.Context, cfg Config, m Member) (Coordinator, error)
 	// ReadClient parses and validates a client's settings. It adds their problems to env.
 	ReadClient(ctx context.Context, env *setting.Env) Config
-	// ReadCommon parses the settings that members and clients share, except for TLS, which a single node
-	// does not need.
+	// ReadCommon parses the settings that members and clients share, except for TLS, which a single
+	// node does not need.
 	ReadCommon(env *setting.Env) Config
-	// ValidateCommon applies the defaults to cfg, makes the checks of OpenMember, and returns the result.
+	// ValidateCommon applies the defaults to cfg, makes the checks of OpenMember, and returns the
+	// result.
 	ValidateCommon(cfg Config, check *setting.Checker, electionTimeout, maxTTL time.Duration) Config
 }
 
-// DefaultOpener is the only [Opener]. Package coordinator sets it during its initialization. Its users
-// restore the type:
+// DefaultOpener is the only [Opener]. Package coordinator sets it during its initialization. Its
+// users restore the type:
 //
 //	var opener = bridge.DefaultOpener.(bridge.Opener[coordinator.ClientConfig, *coordinator.Coordinator])
 var DefaultOpener any
@@ -43,7 +45,8 @@ type LoggerReceiver interface {
 type Member struct {
 	Node statemachine.NodeID
 	Name string
-	// ElectionTimeout sets the shortest TTL. A node without a network may run Raft with a shorter one.
+	// ElectionTimeout sets the shortest TTL. A node without a network may run Raft with a shorter
+	// one.
 	ElectionTimeout time.Duration
 	MaxTTL          time.Duration
 	// Development gives every lease the longest possible TTL; see member.Config.Development.

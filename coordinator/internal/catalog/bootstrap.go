@@ -12,12 +12,13 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 )
 
-// This file starts a cluster from processes that know only their seeds, both the first time and in a recovery.
-// Each process without a catalog repeats these steps:
+// This file starts a cluster from processes that know only their seeds, both the first time and in
+// a recovery. Each process without a catalog repeats these steps:
 //
-//  1. It makes a Round. If that finds a cluster to join, the process becomes a spare there; see Round.decide.
-//  2. If the round is complete, all processes are empty or retired, and it has the lowest ID, it makes
-//     another round, which asks each for a Promise.
+//  1. It makes a Round. If that finds a cluster to join, the process becomes a spare there; see
+//     Round.decide.
+//  2. If the round is complete, all processes are empty or retired, and it has the lowest ID, it
+//     makes another round, which asks each for a Promise.
 //  3. With all promises, it stores the result of Round.Propose. The members start from that
 //     catalog, and Plan replaces any that never does.
 
@@ -56,8 +57,8 @@ func (b Bootstrap) Diff(other Bootstrap) string {
 // PromiseElections is the number of election timeouts for which a Promise lasts at least.
 const PromiseElections = 5
 
-// A Promise says that a process helps only one proposer to bootstrap a cluster. It is kept in memory. The zero
-// value is no promise.
+// A Promise says that a process helps only one proposer to bootstrap a cluster. It is kept in
+// memory. The zero value is no promise.
 //
 // Every participant promises, whether or not it becomes a member. Otherwise:
 //
@@ -79,11 +80,12 @@ func (p *Promise) Grant(requested Promise) bool {
 	return true
 }
 
-// Expire ends p if its time had passed when the process began to ask its proposer for a catalog, at the time
-// asked. Time alone must not end it, because a proposer tells only the members that it has succeeded.
+// Expire ends p if its time had passed when the process began to ask its proposer for a catalog, at
+// the time asked. Time alone must not end it, because a proposer tells only the members that it has
+// succeeded.
 //
-// The proposer need not have answered, or its crash would prevent every later bootstrap. If it still runs, the
-// seeds list it, and no round is complete without it.
+// The proposer need not have answered, or its crash would prevent every later bootstrap. If it
+// still runs, the seeds list it, and no round is complete without it.
 func (p *Promise) Expire(asked time.Time) {
 	if asked.After(p.Until) {
 		*p = Promise{}
@@ -98,8 +100,8 @@ func (r Round) CheckPromises() error {
 	return nil
 }
 
-// Propose returns version 1 of the catalog of a new cluster, whose members it chooses from the processes
-// in r. The error says why proposer, which is one of them, cannot bootstrap it yet.
+// Propose returns version 1 of the catalog of a new cluster, whose members it chooses from the
+// processes in r. The error says why proposer, which is one of them, cannot bootstrap it yet.
 func (r Round) Propose(proposer NodeID) (*Catalog, error) {
 	r = r.without(r.order())
 	if err := r.checkBootstrap(); err != nil {
@@ -109,7 +111,8 @@ func (r Round) Propose(proposer NodeID) (*Catalog, error) {
 		return nil, fmt.Errorf("waiting for %s to bootstrap the cluster", first.label())
 	}
 	c := r.nextGeneration()
-	// On ephemeral storage, even a first bootstrap waits, because it cannot know that it is the first:
+	// On ephemeral storage, even a first bootstrap waits, because it cannot know that it is the
+	// first:
 	//
 	//  1. A client holds a lease. All processes stop, and their disks are deleted.
 	//  2. New processes start a few seconds later. None has heard of the old cluster.
@@ -150,7 +153,8 @@ func (r Round) checkBootstrap() error {
 	return r.checkParticipants()
 }
 
-// checkParticipants returns an obstacle unless the processes in r could form a cluster once they have retired.
+// checkParticipants returns an obstacle unless the processes in r could form a cluster once they
+// have retired.
 func (r Round) checkParticipants() error {
 	processes := r.Processes()
 	if len(processes) == 0 {
@@ -181,7 +185,8 @@ func (r Round) checkConfigs() error {
 	return nil
 }
 
-// nextGeneration returns version 0 of the cluster that follows those in r, without members and without a wait.
+// nextGeneration returns version 0 of the cluster that follows those in r, without members and
+// without a wait.
 func (r Round) nextGeneration() *Catalog {
 	first := r.Answers[0]
 	c := &Catalog{Settings: first.Config.Settings, Created: r.Ended.UnixMicro(), Groups: make([]Group, first.Config.Groups)}
@@ -205,12 +210,12 @@ func (r Round) nextGeneration() *Catalog {
 
 // wait returns how long a lease and its lock-delay can last after an earlier cluster has stopped.
 //
-// It uses MaxTTL instead of the leases in a survivor's lock table, because the survivor may have been
-// behind and never seen the longest lease. If nobody remembers the earlier cluster, wait assumes
-// that its members had the same configured MaxTTL, which has limited their leases.
+// It uses MaxTTL instead of the leases in a survivor's lock table, because the survivor may have
+// been behind and never seen the longest lease. If nobody remembers the earlier cluster, wait
+// assumes that its members had the same configured MaxTTL, which has limited their leases.
 //
-// An unfinished wait counts too. If a cluster is lost during its wait, the leases of the one before it
-// may still be valid, and that one may have had a longer MaxTTL.
+// An unfinished wait counts too. If a cluster is lost during its wait, the leases of the one before
+// it may still be valid, and that one may have had a longer MaxTTL.
 func (r Round) wait() time.Duration {
 	var maxTTL, unfinished time.Duration
 	for _, a := range r.Answers {
@@ -227,12 +232,13 @@ func (r Round) wait() time.Duration {
 // continues if they meet; see Round.decideYield.
 func (c *Catalog) Supersedes(old *Catalog) bool { return c.ID != old.ID && precedence(c, old) < 0 }
 
-// precedence is negative if the cluster of a supersedes that of b. Both sides compare the same stored
-// values, so they agree even if a clock was wrong.
+// precedence is negative if the cluster of a supersedes that of b. Both sides compare the same
+// stored values, so they agree even if a clock was wrong.
 //
 // Generations count only between clusters with the same first ancestor. Otherwise:
 //
-//  1. A machine of a healthy cluster restarts empty, with a Size of 1, and starts a cluster of its own.
+//  1. A machine of a healthy cluster restarts empty, with a Size of 1, and starts a cluster of its
+//     own.
 //  2. An operator recovers that one, which gives it generation 1.
 //  3. The healthy cluster, of generation 0, finds it at its seeds, and gives up its data.
 func precedence(a, b *Catalog) int {

@@ -106,9 +106,9 @@ type promiseState struct {
 	}
 }
 
-// TestPromises_Exhaustive visits every order of the messages between two proposers, which do not know of each
-// other, and the two participants that they share. At most one may bootstrap a cluster. Any request may be
-// lost, late or repeated, and any answer lost.
+// TestPromises_Exhaustive visits every order of the messages between two proposers, which do not
+// know of each other, and the two participants that they share. At most one may bootstrap a
+// cluster. Any request may be lost, late or repeated, and any answer lost.
 func TestPromises_Exhaustive(t *testing.T) {
 	seen := map[promiseState]bool{}
 	var won [2]bool

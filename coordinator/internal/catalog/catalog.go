@@ -17,21 +17,22 @@
 //
 // # Terms
 //
-// A store holds the replicas of one node; see package datadir. A member is a node whose store the catalog
-// lists, and any other node with a store is a spare. A candidate is a member that may keep and receive
-// replicas. A successor is the store that takes the place of a member's: that of a spare (spares.go), or a
-// new one of the member itself (repair.go). To admit a store is to let it take part in Raft.
+// A store holds the replicas of one node; see package datadir. A member is a node whose store the
+// catalog lists, and any other node with a store is a spare. A candidate is a member that may keep
+// and receive replicas. A successor is the store that takes the place of a member's: that of a
+// spare (spares.go), or a new one of the member itself (repair.go). To admit a store is to let it
+// take part in Raft.
 //
-// A new replica starts as a learner, which receives the log but does not vote, and is then promoted to
-// a voter. An exchange replaces a voter with a learner (exchange.go); that of a member does so for
-// each of its voters. A replica is wanted unless it is being replaced, or is leaving its group. A
-// group's replica set is the members that have its replicas, and its target is the replica set that it
-// is being moved to. The machine version is the version of the lock table's commands; see
+// A new replica starts as a learner, which receives the log but does not vote, and is then promoted
+// to a voter. An exchange replaces a voter with a learner (exchange.go); that of a member does so
+// for each of its voters. A replica is wanted unless it is being replaced, or is leaving its group.
+// A group's replica set is the members that have its replicas, and its target is the replica set
+// that it is being moved to. The machine version is the version of the lock table's commands; see
 // [statemachine.Version].
 //
-// A repair gives one member a successor, and needs a quorum. A recovery needs none: every process retires
-// its store, and they bootstrap the next generation of the cluster. A cluster is whole if each of its
-// groups can continue with the stores that answer in a [Round].
+// A repair gives one member a successor, and needs a quorum. A recovery needs none: every process
+// retires its store, and they bootstrap the next generation of the cluster. A cluster is whole if
+// each of its groups can continue with the stores that answer in a [Round].
 //
 // # Files
 //
@@ -91,9 +92,9 @@ const (
 	MaxReplicas = 7 // per group
 	MaxNodeID   = math.MaxUint32
 
-	// MaxGroups bounds the CPU time of heartbeats and membership changes. Suppose that a member with
-	// hundreds of groups is replaced, and that the processes have a small CPU quota. Renewals would
-	// queue behind that work until the leases were lost.
+	// MaxGroups bounds the CPU time of heartbeats and membership changes. Suppose that a member
+	// with hundreds of groups is replaced, and that the processes have a small CPU quota. Renewals
+	// would queue behind that work until the leases were lost.
 	MaxGroups = 32
 
 	// minReplicas is the smallest replica count above one. Two voters would tolerate no
@@ -118,8 +119,9 @@ type StoreID string
 // ReplicaID identifies a replica within its group. The low 32 bits are the node ID. The high
 // bits are the catalog version that assigned the replica.
 //
-// The node ID alone would not do. A member that has replaced a corrupt store would return under the ID
-// of its old replica, and Raft would count it as a voter that still remembers its votes and its log.
+// The node ID alone would not do. A member that has replaced a corrupt store would return under the
+// ID of its old replica, and Raft would count it as a voter that still remembers its votes and its
+// log.
 type ReplicaID uint64
 
 // nodeIDBits is the number of low bits of a ReplicaID that hold the node ID.
@@ -136,13 +138,14 @@ func (id ReplicaID) Version() uint64 { return uint64(id >> nodeIDBits) }
 // version. Field names are part of the storage and wire formats.
 type Catalog struct {
 	ID ClusterID `cbor:"1,keyasint,omitzero"`
-	// Version rises by one with each change. It is 0 only while a bootstrap places the first voters.
+	// Version rises by one with each change. It is 0 only while a bootstrap places the first
+	// voters.
 	Version  uint64 `cbor:"2,keyasint,omitzero"`
 	Settings `cbor:"3,keyasint,omitzero"`
 	// MachineVersion is supported by all members. Groups upgrade to it.
 	MachineVersion statemachine.Version `cbor:"4,keyasint,omitzero"`
-	// BootstrapVersion is the machine version at which the groups started. A replica that
-	// is added after an upgrade may replay the log from its start, and must begin at the same version.
+	// BootstrapVersion is the machine version at which the groups started. A replica that is added
+	// after an upgrade may replay the log from its start, and must begin at the same version.
 	BootstrapVersion statemachine.Version `cbor:"5,keyasint,omitzero"`
 	// Wait is how long a new cluster must grant no locks, so that the leases of an
 	// earlier cluster can end. Plan resets it to zero when that time has passed.
@@ -152,9 +155,11 @@ type Catalog struct {
 	// InitialCounter is the value at which the token counter of each group starts. In a recovered
 	// cluster, it is the highest counter that a participant knew.
 	InitialCounter uint64 `cbor:"15,keyasint,omitzero" json:",omitzero"`
-	// Created is the time of the bootstrap in Unix microseconds, on the proposer's clock; see Supersedes.
+	// Created is the time of the bootstrap in Unix microseconds, on the proposer's clock; see
+	// Supersedes.
 	Created int64 `cbor:"16,keyasint,omitzero" json:",omitzero"`
-	// Origin is the value of Created in the first ancestor: the cluster from which recoveries have led to this one.
+	// Origin is the value of Created in the first ancestor: the cluster from which recoveries have
+	// led to this one.
 	Origin int64 `cbor:"7,keyasint,omitzero" json:",omitzero"`
 
 	Members []Member `cbor:"8,keyasint,omitzero"` // sorted by ID
@@ -163,8 +168,8 @@ type Catalog struct {
 	// them and recognize a retry.
 	Changes []Change `cbor:"10,keyasint,omitzero"`
 
-	// ChosenLast lists the latest nodes that have not caught up as members, or that an operator has removed.
-	// Plan prefers any other spare to them, and an earlier entry to a later one.
+	// ChosenLast lists the latest nodes that have not caught up as members, or that an operator has
+	// removed. Plan prefers any other spare to them, and an earlier entry to a later one.
 	ChosenLast []NodeID `cbor:"17,keyasint,omitzero" json:",omitzero"`
 
 	AutoRepair AutoRepair `cbor:"13,keyasint,omitzero" json:",omitzero"`
@@ -189,8 +194,8 @@ type Member struct {
 	Stopping  bool    `cbor:"9,keyasint,omitzero" json:",omitzero"`  // as last reported, so a restart clears it
 	Unwanted  bool    `cbor:"10,keyasint,omitzero" json:",omitzero"` // set by OpRemove: the next spare replaces the member
 	Ephemeral bool    `cbor:"12,keyasint,omitzero" json:",omitzero"` // as last reported
-	// Exchange says which spare replaces the member and why, or is empty. The member is dropped with its last
-	// replica. Unlike Leaving, Exchange is cleared if the member returns in time.
+	// Exchange says which spare replaces the member and why, or is empty. The member is dropped
+	// with its last replica. Unlike Leaving, Exchange is cleared if the member returns in time.
 	Exchange string `cbor:"11,keyasint,omitzero" json:",omitzero"`
 	// SharesZone is set with Exchange if the member works, and is replaced only for its zone.
 	SharesZone bool `cbor:"13,keyasint,omitzero" json:",omitzero"`
@@ -204,8 +209,8 @@ type Group struct {
 	// same indexes.
 	Initial  []ReplicaID `cbor:"1,keyasint,omitzero"`
 	Replicas []Replica   `cbor:"2,keyasint,omitzero"`
-	// Target lists, in ascending order, the members that the group's replicas are to be moved to. It
-	// is nil if they are there already; see updateTargets. Only Plan acts on it.
+	// Target lists, in ascending order, the members that the group's replicas are to be moved to.
+	// It is nil if they are there already; see updateTargets. Only Plan acts on it.
 	Target []NodeID `cbor:"3,keyasint,omitzero" json:",omitzero"`
 }
 
@@ -288,8 +293,8 @@ func (c *Catalog) Label(nodes ...NodeID) string {
 	return labels(c.Members, nodes...)
 }
 
-// labels joins the names of nodes with commas. A name that several members share is followed by the node's ID.
-// So is a number, which palisadectl would take for an ID.
+// labels joins the names of nodes with commas. A name that several members share is followed by the
+// node's ID. So is a number, which palisadectl would take for an ID.
 func labels(members []Member, nodes ...NodeID) string {
 	var texts []string
 	for _, node := range nodes {
@@ -439,12 +444,14 @@ type Report struct {
 	Connected []StoreID `cbor:"14,keyasint,omitzero" json:",omitzero"`
 	Zone      string    `cbor:"15,keyasint,omitzero" json:",omitzero"`
 
-	// Disk classifies the free disk space. The number of bytes would change the report all the time.
+	// Disk classifies the free disk space. The number of bytes would change the report all the
+	// time.
 	Disk DiskLevel `cbor:"17,keyasint,omitzero" json:",omitzero"`
 	// WasCorrupt is set if the node has replaced its previous store because that was corrupt.
 	WasCorrupt bool `cbor:"18,keyasint,omitzero" json:",omitzero"`
-	// PolicyDigest identifies the policy file that the node enforces, if any. BadPolicyFile is set if its last
-	// attempt to load one has failed. The cause is left out: it can name tenants, and any client can read the status.
+	// PolicyDigest identifies the policy file that the node enforces, if any. BadPolicyFile is set
+	// if its last attempt to load one has failed. The cause is left out: it can name tenants, and
+	// any client can read the status.
 	PolicyDigest  string `cbor:"19,keyasint,omitzero" json:",omitzero"`
 	BadPolicyFile bool   `cbor:"16,keyasint,omitzero" json:",omitzero"`
 
@@ -461,13 +468,15 @@ type Report struct {
 	Uptime time.Duration `cbor:"32,keyasint,omitzero" json:",omitzero"`
 	// RecoveryWarnings says what would block a recovery; see RecoveryCheck. It is only for display.
 	RecoveryWarnings []string `cbor:"33,keyasint,omitzero" json:",omitzero"`
-	// Undialable is set by the receiver of a spare's report if it cannot reach the spare at Address.
+	// Undialable is set by the receiver of a spare's report if it cannot reach the spare at
+	// Address.
 	Undialable bool `cbor:"30,keyasint,omitzero" json:",omitzero"`
-	// NotInSeeds is set by a spare on ephemeral storage until it has found itself in its seeds. It gets no
-	// vote meanwhile, because the listed processes could recover the cluster without asking it.
+	// NotInSeeds is set by a spare on ephemeral storage until it has found itself in its seeds. It
+	// gets no vote meanwhile, because the listed processes could recover the cluster without asking
+	// it.
 	NotInSeeds bool `cbor:"31,keyasint,omitzero" json:",omitzero"`
-	// Failed is set if the node has stopped its replicas. It says so only in an Answer. To its peers it sends
-	// a rejection, which they turn into a report with no other field.
+	// Failed is set if the node has stopped its replicas. It says so only in an Answer. To its
+	// peers it sends a rejection, which they turn into a report with no other field.
 	Failed bool `cbor:"25,keyasint,omitzero" json:",omitzero"`
 	// Ephemeral is set if the node's data directory does not outlive its process.
 	Ephemeral bool `cbor:"26,keyasint,omitzero" json:",omitzero"`

@@ -78,8 +78,9 @@ func (ch Change) Check() error {
 // ValidSize reports whether a cluster may have this number of members.
 func ValidSize(size int) bool { return size == 1 || size >= minReplicas && size <= MaxMembers }
 
-// CheckMultiple returns an error unless a valid size can be divided into replica sets; see placement.go.
-// A sole member is always allowed. With a replica count of zero, so is any size up to MaxReplicas.
+// CheckMultiple returns an error unless a valid size can be divided into replica sets; see
+// placement.go. A sole member is always allowed. With a replica count of zero, so is any size up to
+// MaxReplicas.
 func CheckMultiple(size, replicas int) error {
 	setSize := cmp.Or(replicas, min(size, MaxReplicas))
 	if size == 1 || size%setSize == 0 {
@@ -97,7 +98,8 @@ func CheckMultiple(size, replicas int) error {
 	return fmt.Errorf("must be a multiple of the %d replicas of each group: set it to %s", setSize, advice)
 }
 
-// ValidReplicas reports whether each group may have that many replicas. Zero means one on every member.
+// ValidReplicas reports whether each group may have that many replicas. Zero means one on every
+// member.
 func ValidReplicas(replicas int) bool { return slices.Contains([]int{0, 3, 5, 7}, replicas) }
 
 func (ch Change) setsRepair() bool { return ch.Op == OpEnableRepair || ch.Op == OpDisableRepair }
@@ -142,8 +144,8 @@ func (c *Catalog) resize(size int) error {
 	return nil
 }
 
-// remove carries out OpRemove. It cannot cost a quorum, because the member keeps its replicas until those
-// of a successor have caught up.
+// remove carries out OpRemove. It cannot cost a quorum, because the member keeps its replicas until
+// those of a successor have caught up.
 func (c *Catalog) remove(node NodeID) error {
 	m, listed := c.Member(node)
 	switch {

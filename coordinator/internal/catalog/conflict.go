@@ -13,8 +13,9 @@ type Conflict struct {
 	Local, Peer ReplicaID
 }
 
-// conflicting returns the members of a group whose replicas report a conflicting log, and those that
-// they name. Such a group has had two histories, and counts as having no quorum; see raftnode/conflict.go.
+// conflicting returns the members of a group whose replicas report a conflicting log, and those
+// that they name. Such a group has had two histories, and counts as having no quorum; see
+// raftnode/conflict.go.
 func (c *Catalog) conflicting(group statemachine.GroupID, reports Reports) (nodes []NodeID) {
 	for _, r := range c.Groups[group-1].Replicas {
 		report, _ := reports.replica(group, r.ID)
@@ -26,9 +27,9 @@ func (c *Catalog) conflicting(group statemachine.GroupID, reports Reports) (node
 	return slices.Compact(nodes)
 }
 
-// conflictProblem describes a conflict in a group that has a replica on node, or returns "". It takes
-// precedence over the other problems of a running member, because replicas that ignore each other also
-// look stalled.
+// conflictProblem describes a conflict in a group that has a replica on node, or returns "". It
+// takes precedence over the other problems of a running member, because replicas that ignore each
+// other also look stalled.
 func (c *Catalog) conflictProblem(node NodeID, reports Reports) string {
 	if _, running := reports[node]; !running {
 		return ""

@@ -6,15 +6,16 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// This file moves each group towards its target. A replica moves in only one way, whether its member
-// is removed, is out of service, has lost its store or has too many replicas:
+// This file moves each group towards its target. A replica moves in only one way, whether its
+// member is removed, is out of service, has lost its store or has too many replicas:
 //
 //  1. The exchange starts. The catalog assigns a learner, and records which voter it replaces. The
 //     exchange can still be canceled, which removes the learner.
 //  2. The learner has caught up. The catalog marks the voter as leaving, which cannot be undone.
 //  3. The group's leader promotes the learner and removes the voter; see Group.Next.
 //
-// The leader must wait for the mark, although it could see for itself that the learner has caught up:
+// The leader must wait for the mark, although it could see for itself that the learner has caught
+// up:
 //
 //  1. Learner D replaces voter C. C's member returns, and the catalog cancels the exchange.
 //  2. The leader still has the older catalog. It removes C and promotes D.
@@ -68,8 +69,8 @@ func (c *Catalog) target(g Group) []NodeID {
 	return g.Target
 }
 
-// place updates the targets, cancels and marks exchanges, and assigns the replicas that a group needs to
-// replace unusable voters or to grow. All other exchanges are started by rebalance.
+// place updates the targets, cancels and marks exchanges, and assigns the replicas that a group
+// needs to replace unusable voters or to grow. All other exchanges are started by rebalance.
 func (c *Catalog) place(reports Reports) {
 	c.updateTargets(reports)
 	for i := range c.Groups {
@@ -163,7 +164,8 @@ type exchange struct {
 }
 
 // bestExchange pairs one of the voters with one of the members, or returns false if either list is
-// empty. It prefers a voter's own member, and then the pair that leaves g best spread over the zones.
+// empty. It prefers a voter's own member, and then the pair that leaves g best spread over the
+// zones.
 func (c *Catalog) bestExchange(g Group, voters []Replica, members []Member) (best exchange, ok bool) {
 	for _, from := range voters {
 		source, _ := c.Member(from.ID.Node())
@@ -187,12 +189,12 @@ func (c *Catalog) bestExchange(g Group, voters []Replica, members []Member) (bes
 	return best, ok
 }
 
-// rebalance starts the exchanges that only improve the layout, unless a member is down. To limit the
-// extra load, each group and each receiving member has one at a time.
+// rebalance starts the exchanges that only improve the layout, unless a member is down. To limit
+// the extra load, each group and each receiving member has one at a time.
 //
 // They come to an end. updateTargets changes the targets only when the candidates or their zones
-// change, or when a member returns that improves the spread over the zones. In between, each exchange
-// lowers the number of replicas outside their targets.
+// change, or when a member returns that improves the spread over the zones. In between, each
+// exchange lowers the number of replicas outside their targets.
 func (c *Catalog) rebalance(reports Reports) {
 	if members := c.candidates(); count(members, reports.Running) < len(members) {
 		return

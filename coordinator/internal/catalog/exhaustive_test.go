@@ -12,10 +12,10 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// TestExchanges_Exhaustive visits every order of a few faults, plans, catch-ups and Raft steps, in a
-// group of three among the four members of a cluster that is growing to six.
-// The model checks its invariants at each commit. Wherever only a
-// fault could follow, an operator must be able to make the cluster converge, unless it has lost its quorum.
+// TestExchanges_Exhaustive visits every order of a few faults, plans, catch-ups and Raft steps, in
+// a group of three among the four members of a cluster that is growing to six. The model checks its
+// invariants at each commit. Wherever only a fault could follow, an operator must be able to make
+// the cluster converge, unless it has lost its quorum.
 //
 // A lost message is a move that is not made. Late and repeated messages are moves from an earlier
 // catalog or from earlier reports. A history can remember one such view, at any point.
@@ -29,8 +29,8 @@ func TestExchanges_Exhaustive(t *testing.T) {
 	}
 }
 
-// TestSpares_Exhaustive is like TestExchanges_Exhaustive for three members and a spare. Processes can also be
-// told to stop, and then exit as soon as they may.
+// TestSpares_Exhaustive is like TestExchanges_Exhaustive for three members and a spare. Processes
+// can also be told to stop, and then exit as soon as they may.
 func TestSpares_Exhaustive(t *testing.T) {
 	c := newCluster(t, 1, 3, 1, 0)
 	c.startEmpty(4)

@@ -21,8 +21,8 @@ type Lag struct {
 // LagCause says why a replica does not keep up. The values are part of the wire format.
 type LagCause uint8
 
-// The causes. A replica reports LagNotApplying and LagDiskBlocked itself, and LagCatchingUp while it
-// installs a snapshot. Its leader reports the other cases.
+// The causes. A replica reports LagNotApplying and LagDiskBlocked itself, and LagCatchingUp while
+// it installs a snapshot. Its leader reports the other cases.
 const (
 	LagCatchingUp  LagCause = 1 // it is receiving entries or a snapshot
 	LagSilent      LagCause = 2 // the leader receives no Raft message from it

@@ -43,10 +43,10 @@ type Transfer struct {
 // follows, and their entries reach it at different times. Eight such groups needed more than twice
 // the syncs and frames.
 //
-// The owner of a set is the eligible member that leads the most of its groups. The lowest ID breaks a
-// tie. The others pass their groups to the owner. It then still leads the most, so members that act
-// at different times choose the same owner. A member that restarts or recovers leads nothing, and so
-// takes no set back.
+// The owner of a set is the eligible member that leads the most of its groups. The lowest ID breaks
+// a tie. The others pass their groups to the owner. It then still leads the most, so members that
+// act at different times choose the same owner. A member that restarts or recovers leads nothing,
+// and so takes no set back.
 func (c *Catalog) BalanceLeaders(node NodeID, reports Reports) (transfers []Transfer) {
 	for _, set := range c.ReplicaSets() {
 		s, ok := c.observe(set, reports)
@@ -70,8 +70,8 @@ type ledSet struct {
 }
 
 // observe returns false if the set must be left alone, because no member is eligible or the leader
-// of a group is unknown. Suppose that A and B cannot reach each other, and each leads two groups. If
-// they counted only the groups that they see, they would disagree on the owner.
+// of a group is unknown. Suppose that A and B cannot reach each other, and each leads two groups.
+// If they counted only the groups that they see, they would disagree on the owner.
 //
 // A member is eligible unless it is draining, or one of its replicas in the set does not work.
 // Such a member could receive only some of the groups, and might have to return them.

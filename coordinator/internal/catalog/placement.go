@@ -7,11 +7,12 @@ import (
 
 // This file chooses the members that store each group. It divides the candidates into disjoint
 // replica sets, and the groups evenly among those. The groups of a set share a leader, and so share
-// network frames and syncs; see [Catalog.BalanceLeaders]. Few sets also mean that few combinations of
-// failures stop a group (Cidon et al., "Copysets", USENIX ATC 2013).
+// network frames and syncs; see [Catalog.BalanceLeaders]. Few sets also mean that few combinations
+// of failures stop a group (Cidon et al., "Copysets", USENIX ATC 2013).
 //
-// Size is a multiple of the replica count, so every member can be in a set. A candidate is in none if
-// there are more sets than groups, or if the cluster is growing and lacks the processes for another set.
+// Size is a multiple of the replica count, so every member can be in a set. A candidate is in none
+// if there are more sets than groups, or if the cluster is growing and lacks the processes for
+// another set.
 
 // updateTargets sets each group's Target to its replica set.
 //
@@ -62,7 +63,8 @@ func (s memberSet) has(m Member) bool {
 
 func (s memberSet) overlap(other memberSet) int { return count(s, other.has) }
 
-// withoutDown returns s without its members that are down, or without limit of them if there are more.
+// withoutDown returns s without its members that are down, or without limit of them if there are
+// more.
 func (s memberSet) withoutDown(limit int, reports Reports) (rest memberSet) {
 	for _, m := range s {
 		if limit > 0 && !reports.Running(m) {
@@ -83,22 +85,23 @@ func (s memberSet) nodes() (nodes []NodeID) {
 	return nodes
 }
 
-// inZone returns the number of members in zone. A member without a zone has one of its own. If all such
-// members counted as one zone, the first member to be given a zone would cause moves that gain nothing.
+// inZone returns the number of members in zone. A member without a zone has one of its own. If all
+// such members counted as one zone, the first member to be given a zone would cause moves that gain
+// nothing.
 func (s memberSet) inZone(zone string) int {
 	return count(s, func(m Member) bool { return zone != "" && m.Zone == zone })
 }
 
-// crowding returns the change in the number of pairs that share a zone, if in replaced out. They must
-// not be in the same zone.
+// crowding returns the change in the number of pairs that share a zone, if in replaced out. They
+// must not be in the same zone.
 func (s memberSet) crowding(out, in Member) int {
 	return s.inZone(in.Zone) - max(0, s.inZone(out.Zone)-1)
 }
 
 // divideMembers returns disjoint replica sets that resemble the planned sets of the groups.
 //
-// It keeps the most complete of those, and fills their gaps with members that are in no set. A successor
-// is such a member, and so takes all replicas of the one that it replaces.
+// It keeps the most complete of those, and fills their gaps with members that are in no set. A
+// successor is such a member, and so takes all replicas of the one that it replaces.
 //
 // If there are more such members than gaps, it leaves out those that are down. Otherwise:
 //
@@ -142,9 +145,9 @@ func (c *Catalog) divideMembers(planned []memberSet, reports Reports) []memberSe
 // swapForZones swaps a member of a set with one of another set or a free one, if fewer pairs within
 // the sets then share a zone. It reports whether it did.
 //
-// When no such swap is left, the members of each zone are divided evenly among the sets. Suppose that
-// set A has two more members of zone x than set B. The sets are equally large, so B has more of some
-// zone y than A, and swapping an x for a y would be a gain.
+// When no such swap is left, the members of each zone are divided evenly among the sets. Suppose
+// that set A has two more members of zone x than set B. The sets are equally large, so B has more
+// of some zone y than A, and swapping an x for a y would be a gain.
 func swapForZones(sets []memberSet, free memberSet) bool {
 	others := append(slices.Clone(sets), free)
 	for i, a := range sets {

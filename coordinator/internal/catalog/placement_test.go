@@ -13,8 +13,8 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// checkReplicaSets checks that a settled cluster has disjoint replica sets, as many as it can use, and
-// that the groups are divided evenly among them.
+// checkReplicaSets checks that a settled cluster has disjoint replica sets, as many as it can use,
+// and that the groups are divided evenly among them.
 func (c *cluster) checkReplicaSets() {
 	c.check(!slices.ContainsFunc(c.Groups, func(g Group) bool { return g.Target != nil }), "a target was not reached")
 	sets := c.ReplicaSets()

@@ -11,8 +11,8 @@ import (
 
 // Plan returns the next version of c, or c itself if there is nothing to change.
 //
-// In order, Plan advances the recovery wait, records the progress that the groups' leaders report, chooses
-// the successors that are due, advances the exchanges, spreads the members over the zones,
+// In order, Plan advances the recovery wait, records the progress that the groups' leaders report,
+// chooses the successors that are due, advances the exchanges, spreads the members over the zones,
 // rebalances the replicas if every member that can receive one is running, and raises the machine
 // version.
 //
@@ -43,8 +43,8 @@ func (c *Catalog) Plan(reports Reports, times Times) *Catalog {
 // checkpointInterval is how often the progress of a wait is stored. A restart loses at most this.
 const checkpointInterval = 5 * time.Second
 
-// recordWait ends the wait of a new cluster, or records its progress. waited is Times.Waited. If the
-// progress were only in memory:
+// recordWait ends the wait of a new cluster, or records its progress. waited is Times.Waited. If
+// the progress were only in memory:
 //
 //  1. A program takes a lock at its start, and exits if that takes a minute.
 //  2. The wait is longer, so all processes exit and restart.

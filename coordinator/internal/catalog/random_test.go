@@ -161,8 +161,8 @@ func (c *cluster) injectFault(node NodeID, group int) {
 	}
 }
 
-// heal acts as an operator for whom the failed members are lost, unless a quorum needs
-// their disks. It only turns repair on and starts spares. It returns false if the current stores have no quorum.
+// heal acts as an operator for whom the failed members are lost, unless a quorum needs their disks.
+// It only turns repair on and starts spares. It returns false if the current stores have no quorum.
 func (c *cluster) heal() bool {
 	spare := NodeID(100)
 	quorum := func() bool {
@@ -240,8 +240,8 @@ func (c *cluster) checkConverged() {
 	c.check(needsVersion, "an upgrade is missing")
 }
 
-// checkSpread checks that no zone has two more replicas of a group than it has of another group, or than
-// the zone of a member without replicas has of that group.
+// checkSpread checks that no zone has two more replicas of a group than it has of another group, or
+// than the zone of a member without replicas has of that group.
 func (c *cluster) checkSpread() {
 	zone := func(node NodeID) string { return cmp.Or(c.zones()[node], fmt.Sprint("node ", node)) }
 	perZone := func(g Group) map[string]int {

@@ -5,14 +5,14 @@ import (
 	"slices"
 )
 
-// ReadyProblem explains why a node that has started with store is not yet a full member according to
-// c, or returns "". A full member has the listed store, no replica left in another one, and no
+// ReadyProblem explains why a node that has started with store is not yet a full member according
+// to c, or returns "". A full member has the listed store, no replica left in another one, and no
 // replica that has yet to be promoted. It need not have any replica.
 //
-// A rollout stops the next member once this one is ready. Suppose that A, B and C vote, and that C has
-// replaced a corrupt store. Until C's new replica votes, stopping B ends the quorum. If B loses its
-// store too, the quorum never returns. The same is true after the promotion, for as long as C's old
-// replica is a fourth voter.
+// A rollout stops the next member once this one is ready. Suppose that A, B and C vote, and that C
+// has replaced a corrupt store. Until C's new replica votes, stopping B ends the quorum. If B loses
+// its store too, the quorum never returns. The same is true after the promotion, for as long as C's
+// old replica is a fourth voter.
 //
 // A store that was listed again may have voters that are already leaving. Each is about to be
 // removed, and only then added again, so its group will have one voter less for a while.
@@ -46,15 +46,18 @@ func (c *Catalog) ReadyProblem(node NodeID, store StoreID) string {
 //
 // A process waits for a group that has too few running voters. Otherwise:
 //
-//  1. A, B and C vote in a group, and D is a member without replicas. A rollout kills A, and starts E.
+//  1. A, B and C vote in a group, and D is a member without replicas. A rollout kills A, and starts
+//     E.
 //  2. E takes A's place as a member, but A's replica goes to D. E has no replica to wait for.
 //  3. The rollout kills B before D votes. C alone can never promote D.
 //
-// A voter of that group does not wait for this after a restart, which leaves the group as it was. Otherwise,
-// if D failed too, B and C could not become ready again although they have a quorum. A new voter does wait:
-// if E takes over from B while D is still a learner, only C and E run, and the rollout must not kill C.
+// A voter of that group does not wait for this after a restart, which leaves the group as it was.
+// Otherwise, if D failed too, B and C could not become ready again although they have a quorum. A
+// new voter does wait: if E takes over from B while D is still a learner, only C and E run, and the
+// rollout must not kill C.
 //
-// Every process waits for the removal of an extra voter that is down, which needs only a quorum. Otherwise:
+// Every process waits for the removal of an extra voter that is down, which needs only a quorum.
+// Otherwise:
 //
 //  1. A hands over to D, which is promoted. A is killed before its removal.
 //  2. Three voters run, so the new process counts as started, and the rollout kills B.
@@ -62,9 +65,9 @@ func (c *Catalog) ReadyProblem(node NodeID, store StoreID) string {
 func (c *Catalog) VoterProblem(restarted StoreID, reports Reports) string {
 	runs := func(r Replica) bool { return reports[r.ID.Node()].Store == r.Store }
 	leavingAndDown := func(r Replica) bool { return r.Leaving && !runs(r) }
-	// Nobody waits for a learner that only enlarges its group. But a successor looks the same once the
-	// voter that it replaces has been removed, because that clears Replaces. So a group needs at least
-	// minReplicas voters, which survive the loss of one, unless its target is smaller.
+	// Nobody waits for a learner that only enlarges its group. But a successor looks the same once
+	// the voter that it replaces has been removed, because that clears Replaces. So a group needs
+	// at least minReplicas voters, which survive the loss of one, unless its target is smaller.
 	enlarges := func(r Replica) bool { return !r.Voter && !r.Leaving && r.Replaces == 0 }
 	target := c.replicaCount()
 	for i, g := range c.Groups {

@@ -102,12 +102,12 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	if len(ready) > 0 && len(m.Voters)+len(ready) >= minReplicas && majority(slices.Concat(m.Voters, ready[:1]), running) {
 		return Step{Promote, ready[0]}
 	}
-	// Any other leaving voter goes once its own replacement votes. It must not wait for other learners.
-	// Suppose that D is being added and never catches up. Each time that C loses its store, the group
-	// would gain a voter and keep the lost one, until it had no quorum.
+	// Any other leaving voter goes once its own replacement votes. It must not wait for other
+	// learners. Suppose that D is being added and never catches up. Each time that C loses its
+	// store, the group would gain a voter and keep the lost one, until it had no quorum.
 	//
-	// A voter without a replacement goes if minReplicas voters remain. It also goes if the catalog wants
-	// fewer replicas, because its store must then delete it before it can take a new one.
+	// A voter without a replacement goes if minReplicas voters remain. It also goes if the catalog
+	// wants fewer replicas, because its store must then delete it before it can take a new one.
 	id, ok := find(leaving, func(id ReplicaID) bool {
 		if replacement, replaced := g.replacement(id); replaced {
 			return slices.Contains(m.Voters, replacement.ID) && removable(id)

@@ -10,43 +10,49 @@ import (
 
 // This file decides when a process leaves its cluster without the consent of a quorum.
 //
-// A process retires its store by stopping its replicas, and then durably recording a Retirement. It never
-// votes from that store again. To Raft, that is like the loss of a disk, so retiring alone cannot give a key
-// two holders. Once every process is empty or retired, they bootstrap the next generation, which waits for
-// the old leases before it grants any; see bootstrap.go. Those two steps together are a recovery.
+// A process retires its store by stopping its replicas, and then durably recording a Retirement. It
+// never votes from that store again. To Raft, that is like the loss of a disk, so retiring alone
+// cannot give a key two holders. Once every process is empty or retired, they bootstrap the next
+// generation, which waits for the old leases before it grants any; see bootstrap.go. Those two
+// steps together are a recovery.
 //
-// On ephemeral storage a process retires by itself, and otherwise on an operator's Order. The former
-// assumes that the seeds list every running process, at most RetireAfter late.
+// On ephemeral storage a process retires by itself, and otherwise on an operator's Order. The
+// former assumes that the seeds list every running process, at most RetireAfter late.
 
 const (
-	// RetireAfter is how long the rounds of a process must agree before it leaves its cluster by itself. The
-	// first and the last must be complete.
-	// One round is not enough:
+	// RetireAfter is how long the rounds of a process must agree before it leaves its cluster by
+	// itself. The first and the last must be complete. One round is not enough:
 	//
 	//  1. A is cut off, and a rollout replaces B and C with D and E.
-	//  2. A's name server still has the old answer. Two new, empty processes have the addresses of B and C.
-	//  3. A's round is complete, and finds one store of three. A second cluster would start beside D and E.
+	//  2. A's name server still has the old answer. Two new, empty processes have the addresses of
+	//     B and C.
+	//  3. A's round is complete, and finds one store of three. A second cluster would start beside
+	//     D and E.
 	//
 	// It is not Report.ReplaceAfter, which users lower.
 	RetireAfter = time.Minute
 
-	// maxRoundGap is the longest time between the ends of two rounds that count as consecutive. A process
-	// that was paused for a minute has not seen what happened in that minute, so that time never counts.
+	// maxRoundGap is the longest time between the ends of two rounds that count as consecutive. A
+	// process that was paused for a minute has not seen what happened in that minute, so that time
+	// never counts.
 	maxRoundGap = RetireAfter / 2
 )
 
-// A Retirement is what a process remembers from the time that it retires until it has a catalog again.
+// A Retirement is what a process remembers from the time that it retires until it has a catalog
+// again.
 type Retirement struct {
 	Catalog *Catalog `cbor:"1,keyasint,omitzero"` // the last one that it had, or nil
 	Order   *Order   `cbor:"2,keyasint,omitzero"` // nil if the process has retired by itself
 }
 
-// An Order is an operator's decision to recover. Processes that have retired for it repeat it in their
-// answers, so the recovery finishes even if the command has reached only one of them.
+// An Order is an operator's decision to recover. Processes that have retired for it repeat it in
+// their answers, so the recovery finishes even if the command has reached only one of them.
 type Order struct {
-	// Clusters are the clusters that must retire. An order that is repeated or delayed thus cannot end the next one.
+	// Clusters are the clusters that must retire. An order that is repeated or delayed thus cannot
+	// end the next one.
 	Clusters []ClusterID `cbor:"1,keyasint,omitzero"`
-	// Stopped are the addresses at which, as the operator declares, no store of those clusters will run again.
+	// Stopped are the addresses at which, as the operator declares, no store of those clusters will
+	// run again.
 	Stopped []string `cbor:"2,keyasint,omitzero"`
 }
 
@@ -67,8 +73,8 @@ func (o *Order) merge(other *Order) *Order {
 	}
 }
 
-// Decide returns what the process self does when an operator sends it o. One without a catalog stores
-// the order too, because the bootstrap must learn of the stopped addresses.
+// Decide returns what the process self does when an operator sends it o. One without a catalog
+// stores the order too, because the bootstrap must learn of the stopped addresses.
 func (o *Order) Decide(self Answer) Decision {
 	if self.Catalog != nil && !o.covers(self.Catalog) {
 		return Decision{}
@@ -93,9 +99,9 @@ func (r Round) order() (order *Order) {
 	return order
 }
 
-// without returns r as if nothing listed the stopped addresses of o, which may be nil. It also drops the
-// failed stores at those addresses, which cannot record that they retire. Any other process there still
-// counts: a new one may have taken the address.
+// without returns r as if nothing listed the stopped addresses of o, which may be nil. It also
+// drops the failed stores at those addresses, which cannot record that they retire. Any other
+// process there still counts: a new one may have taken the address.
 func (r Round) without(o *Order) Round {
 	if o == nil {
 		return r
@@ -136,10 +142,12 @@ type Decision struct {
 	Join   *Catalog    // the cluster in which the process continues, or nil
 }
 
-// RetireProgress is the progress of a process towards retiring from a lost cluster. The process stores it,
-// because a program that exits after a minute without a lock would otherwise never retire.
+// RetireProgress is the progress of a process towards retiring from a lost cluster. The process
+// stores it, because a program that exits after a minute without a lock would otherwise never
+// retire.
 type RetireProgress struct {
-	// Lasted is how much of RetireAfter has passed, rounded down to a multiple of checkpointInterval.
+	// Lasted is how much of RetireAfter has passed, rounded down to a multiple of
+	// checkpointInterval.
 	Lasted time.Duration
 	// Processes holds the node at each address of the last complete round.
 	Processes map[string]NodeID
@@ -168,11 +176,13 @@ func (d *Decider) Progress() RetireProgress {
 	return RetireProgress{Lasted: min(d.lasted, RetireAfter).Truncate(checkpointInterval), Processes: d.processes}
 }
 
-// Pending reports whether the process may retire after its next rounds, and so must go on making them.
+// Pending reports whether the process may retire after its next rounds, and so must go on making
+// them.
 func (d *Decider) Pending() bool { return d.pending != "" || d.mayYield }
 
-// MayYield reports whether the last round has found a cluster to which the process yields, once RetireAfter has
-// passed and any silent addresses have answered. The process tells that cluster; see Times.Waited.
+// MayYield reports whether the last round has found a cluster to which the process yields, once
+// RetireAfter has passed and any silent addresses have answered. The process tells that cluster;
+// see Times.Waited.
 func (d *Decider) MayYield() bool { return d.mayYield }
 
 // Decide returns what the process self does after the round r.
@@ -181,13 +191,13 @@ func (d *Decider) Decide(r Round, self Answer) Decision {
 	ifComplete, _ := r.without(&Order{Stopped: r.Silent()}).decide(self)
 	d.mayYield = ifComplete.Retire == CauseYield
 	consecutive := r.Ended.Sub(d.last) <= maxRoundGap
-	// A minute of rounds has hundreds of lookups and handshakes. If each that fails started the minute again,
-	// a lossy network or a starved CPU would prevent the recovery for good. So a round that shows nothing
-	// either way counts as not made.
+	// A minute of rounds has hundreds of lookups and handshakes. If each that fails started the
+	// minute again, a lossy network or a starved CPU would prevent the recovery for good. So a
+	// round that shows nothing either way counts as not made.
 	mayRetire := len(r.whole()) == 0 || d.mayYield
 	inconclusive := decision == Decision{} && len(r.Silent()) > 0 && mayRetire
-	// Processes that restart together answer before their first lookups have ended. So after a restart,
-	// the first round that shows something decides whether the stored progress counts.
+	// Processes that restart together answer before their first lookups have ended. So after a
+	// restart, the first round that shows something decides whether the stored progress counts.
 	restarted := d.last.IsZero()
 	switch {
 	case d.pending == CauseLost && r.continuesLoss(d.processes):
@@ -229,23 +239,25 @@ func (r Round) nodesByAddress() map[string]NodeID {
 	return nodes
 }
 
-// continuesLoss reports whether r finds no whole cluster, and no address or process other than known,
-// which are those of a complete round that found none either. Such a round keeps the progress
-// towards RetireAfter, even if it is incomplete or follows a pause. Otherwise:
+// continuesLoss reports whether r finds no whole cluster, and no address or process other than
+// known, which are those of a complete round that found none either. Such a round keeps the
+// progress towards RetireAfter, even if it is incomplete or follows a pause. Otherwise:
 //
-//  1. All pods are deleted. One finishes a job first, and the new pods learn of the cluster from it.
+//  1. All pods are deleted. One finishes a job first, and the new pods learn of the cluster from
+//     it.
 //  2. It exits after they have waited for 50 seconds. A DNS cache lists it for 30 more.
 //  3. That exceeds maxRoundGap, so they would start the minute again.
 //
-// RetireAfter gives the seeds time to list a process that the first round has missed, and r shows that
-// they still list none. Retiring needs a complete round all the same.
+// RetireAfter gives the seeds time to list a process that the first round has missed, and r shows
+// that they still list none. Retiring needs a complete round all the same.
 func (r Round) continuesLoss(known map[string]NodeID) bool {
 	isNew := func(a Answer) bool { return a.At != "" && known[a.At] != a.Node }
 	isUnknown := func(address string) bool { return known[address] == 0 }
 	return len(r.whole()) == 0 && !r.any(isNew) && !slices.ContainsFunc(r.Silent(), isUnknown)
 }
 
-// decide returns the decision that follows from r. Unless atOnce is set, it must hold for RetireAfter.
+// decide returns the decision that follows from r. Unless atOnce is set, it must hold for
+// RetireAfter.
 func (r Round) decide(self Answer) (_ Decision, atOnce bool) {
 	own := self.Catalog
 	order := r.order()
@@ -270,10 +282,12 @@ func (r Round) decide(self Answer) (_ Decision, atOnce bool) {
 	return Decision{}, true
 }
 
-// isLost reports whether r is complete, has processes that could form a new cluster, and finds no whole one.
+// isLost reports whether r is complete, has processes that could form a new cluster, and finds no
+// whole one.
 //
-// Every cluster counts, and not only that of the highest generation. Suppose that all disks are lost, and
-// that new processes start again from generation 0. One late store of the dead cluster must not end theirs.
+// Every cluster counts, and not only that of the highest generation. Suppose that all disks are
+// lost, and that new processes start again from generation 0. One late store of the dead cluster
+// must not end theirs.
 func (r Round) isLost() bool {
 	return len(r.Silent()) == 0 && r.checkSize() == nil && r.checkConfigs() == nil && len(r.whole()) == 0
 }
@@ -283,8 +297,9 @@ func (r Round) isLost() bool {
 // With persistent storage, a complete round proves nothing: a process that waits for its volume has
 // its data, but no address. So the members that have not answered count too.
 //
-// Nor does a round prove anything if a member of a larger cluster has been restarted with a Size of 1, and
-// with only itself as its seed. It would recover alone, and the healthy members would later yield to it.
+// Nor does a round prove anything if a member of a larger cluster has been restarted with a Size of
+// 1, and with only itself as its seed. It would recover alone, and the healthy members would later
+// yield to it.
 func (r Round) manualReason() string {
 	if r.any(func(a Answer) bool { return !a.Report.Ephemeral }) {
 		return reasonPersistent
@@ -326,8 +341,9 @@ func (c *Catalog) recoveryAdvice() string {
 	return "see `palisadectl help recover`"
 }
 
-// followsPeer reports whether self has no replica, and another process has already retired from its cluster.
-// It then need not wait itself. Otherwise each new process of a rollout would delay the recovery by RetireAfter.
+// followsPeer reports whether self has no replica, and another process has already retired from its
+// cluster. It then need not wait itself. Otherwise each new process of a rollout would delay the
+// recovery by RetireAfter.
 func (r Round) followsPeer(self Answer) bool {
 	own := self.Catalog
 	if own == nil || own.hasAnyReplica(self.Node) {
@@ -338,22 +354,23 @@ func (r Round) followsPeer(self Answer) bool {
 	})
 }
 
-// decideYield is decide for a process that has a catalog and has found the given whole clusters. It has
-// dialed them itself. A process that only dials in never makes a cluster yield, so that a restored copy in
-// a test environment cannot stop production.
+// decideYield is decide for a process that has a catalog and has found the given whole clusters. It
+// has dialed them itself. A process that only dials in never makes a cluster yield, so that a
+// restored copy in a test environment cannot stop production.
 //
-// A cluster yields at once to one that supersedes it, even if it is whole itself. Otherwise both would
-// grant the same keys for good.
+// A cluster yields at once to one that supersedes it, even if it is whole itself. Otherwise both
+// would grant the same keys for good.
 //
 // It yields to any other only after RetireAfter, and only if it is lost or no longer listed:
 //
-//  1. A Service switches to three new processes. They find only each other, and bootstrap a cluster.
+//  1. A Service switches to three new processes. They find only each other, and bootstrap a
+//     cluster.
 //  2. The old members find that cluster at their seeds, and it does not supersede theirs.
 //  3. The new members never dial the old ones, so they will not yield.
 //
-// If the new members do list an old one, the old cluster stays, so that the two do not both yield. On
-// persistent storage it always stays, because a wrong selector must not cost the data. A spare has no
-// data, and leaves a lost cluster on any storage.
+// If the new members do list an old one, the old cluster stays, so that the two do not both yield.
+// On persistent storage it always stays, because a wrong selector must not cost the data. A spare
+// has no data, and leaves a lost cluster on any storage.
 func (r Round) decideYield(self Answer, whole []*Catalog) (_ Decision, atOnce bool) {
 	own := self.Catalog
 	other, found := find(whole, func(c *Catalog) bool { return c.ID != own.ID })
@@ -456,14 +473,16 @@ type RecoveryPlan struct {
 	Resumed bool
 }
 
-// PlanRecovery makes an operator's decision from the round r, which must have an answer. stopped becomes
-// Order.Stopped. If replace is set, the order may also retire a whole cluster. Errors are of type *Error.
+// PlanRecovery makes an operator's decision from the round r, which must have an answer. stopped
+// becomes Order.Stopped. If replace is set, the order may also retire a whole cluster. Errors are
+// of type *Error.
 func (r Round) PlanRecovery(stopped []string, replace bool) (RecoveryPlan, error) {
 	order := r.order().merge(&Order{Stopped: sortedSet(stopped)})
 	r = r.without(order)
 	whole := r.whole()
 	if waiting := len(whole) == 1 && whole[0].Wait > 0; waiting {
-		// A command that is repeated during the wait must not start over, unless it is to change the settings.
+		// A command that is repeated during the wait must not start over, unless it is to change
+		// the settings.
 		changesSettings := replace && r.Answers[0].Config.Diff(whole[0].config()) != ""
 		if !changesSettings {
 			return RecoveryPlan{Next: whole[0], Resumed: true}, nil
@@ -495,8 +514,8 @@ func (r Round) PlanRecovery(stopped []string, replace bool) (RecoveryPlan, error
 	return RecoveryPlan{Order: order, Next: next, Resumed: r.order() != nil}, nil
 }
 
-// Progress reports whether the round r has found a cluster that replaces those of o, which may be nil. The
-// error is nil once that cluster grants locks, and otherwise says what it waits for.
+// Progress reports whether the round r has found a cluster that replaces those of o, which may be
+// nil. The error is nil once that cluster grants locks, and otherwise says what it waits for.
 func (o *Order) Progress(r Round) (started bool, _ error) {
 	next, started := find(r.whole(), func(c *Catalog) bool { return !o.covers(c) })
 	if !started && r.any(func(a Answer) bool { return a.Catalog != nil && !o.covers(a.Catalog) }) {

@@ -10,17 +10,17 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// TestRecovery_Exhaustive visits every order of rounds, decisions and faults among three or four processes on
-// ephemeral storage. The seeds list them all. It checks that:
+// TestRecovery_Exhaustive visits every order of rounds, decisions and faults among three or four
+// processes on ephemeral storage. The seeds list them all. It checks that:
 //
 //   - no two clusters ever have a majority of their stores, and a new one waits;
 //   - no process decides that a cluster is lost while any has such a majority;
 //   - from every state, rounds alone lead to one cluster that has all processes.
 //
-// A round may miss any set of processes, which covers partitions and crashes. Among three processes, its
-// decision may be carried out arbitrarily late; among four, that would take too many states.
-// No decision waits for RetireAfter, which is needed only against stale seeds.
-// The faults replace a process with an empty one, exchange a member, or deliver an order to one process.
+// A round may miss any set of processes, which covers partitions and crashes. Among three
+// processes, its decision may be carried out arbitrarily late; among four, that would take too many
+// states. No decision waits for RetireAfter, which is needed only against stale seeds. The faults
+// replace a process with an empty one, exchange a member, or deliver an order to one process.
 // Promises are collected in one step here; see TestPromises_Exhaustive.
 func TestRecovery_Exhaustive(t *testing.T) {
 	for processes, faults := range map[int]int{3: testutil.ByTier(1, 1, 2), 4: testutil.ByTier(1, 1, 2)} {
@@ -108,7 +108,8 @@ func (p *modelProcess) carryOut() {
 	}
 }
 
-// working returns the newest catalog of each cluster in which a majority of the voters have their stores.
+// working returns the newest catalog of each cluster in which a majority of the voters have their
+// stores.
 func (m *recoveryModel) working(s recoveryState) []*Catalog {
 	all := m.round(s, 0)
 	return slices.DeleteFunc(all.clusters(), func(c *Catalog) bool {

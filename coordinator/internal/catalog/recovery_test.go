@@ -45,7 +45,8 @@ func (a *Answer) retire(order *Order) {
 	a.Report.Store += "'"
 }
 
-// clusterOf returns the first catalog of the given nodes. The lower the first one's ID, the older the cluster.
+// clusterOf returns the first catalog of the given nodes. The lower the first one's ID, the older
+// the cluster.
 func clusterOf(t testing.TB, nodes ...NodeID) *Catalog {
 	r := roundOf(nil, nodes...)
 	r.Ended = time.Unix(int64(nodes[0]), 0)
@@ -206,8 +207,9 @@ func TestDecide_NeedsConsecutiveRounds(t *testing.T) {
 	require.Equal(t, CauseLost, d.Decide(lost.at(60), lost.Answers[0]).Retire, "one failed lookup does not start the minute again")
 }
 
-// In each case, node 1 and the spares 4 to 6 have found the cluster lost for 40 seconds. Other rounds
-// follow for 40 seconds, or none. The result is the second in which the next rounds make node 1 retire.
+// In each case, node 1 and the spares 4 to 6 have found the cluster lost for 40 seconds. Other
+// rounds follow for 40 seconds, or none. The result is the second in which the next rounds make
+// node 1 retire.
 func TestDecide_KeepsProgress(t *testing.T) {
 	const counted, resumed, restarted = 80, 100, 140
 	c := clusterOf(t, 1, 2, 3)

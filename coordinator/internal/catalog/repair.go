@@ -53,15 +53,17 @@ func (c *Catalog) recordRepair(kind RepairKind, node NodeID, times Times, reason
 
 // Times is what Plan knows about time. The caller measures it.
 type Times struct {
-	// Waited is how much of Catalog.Wait has passed. It is at most the time since the bootstrap, and at most the
-	// time since a process of another cluster last said that it may yield; see Decider.MayYield. Without the latter:
+	// Waited is how much of Catalog.Wait has passed. It is at most the time since the bootstrap,
+	// and at most the time since a process of another cluster last said that it may yield; see
+	// Decider.MayYield. Without the latter:
 	//
 	//  1. A Service switches to three new processes, which bootstrap a cluster and begin its wait.
-	//  2. The old members find that cluster. They go on renewing leases for RetireAfter, and then yield.
+	//  2. The old members find that cluster. They go on renewing leases for RetireAfter, and then
+	//     yield.
 	//  3. The wait ends a few seconds later, while those leases are still valid.
 	//
-	// This cannot stop a cluster that already grants locks. It ends when the other process has yielded, which,
-	// like a recovery, needs an answer from every listed address.
+	// This cannot stop a cluster that already grants locks. It ends when the other process has
+	// yielded, which, like a recovery, needs an answer from every listed address.
 	Waited time.Duration
 	// Held is the time for which each outage has lasted without interruption; see Timers.
 	Held map[Outage]time.Duration
@@ -122,17 +124,19 @@ func (t *Timers) Observe(c *Catalog, reports Reports, now time.Duration) (held m
 	return held, waiting
 }
 
-// offersSuccessor reports whether m runs with another store than the listed one, and that may take its place.
+// offersSuccessor reports whether m runs with another store than the listed one, and that may take
+// its place.
 //
-// The store is usually empty: the process has found the listed one corrupt or rolled back. It cannot offer
-// itself as a spare, because it keeps its node ID, under which it may hold leases.
+// The store is usually empty: the process has found the listed one corrupt or rolled back. It
+// cannot offer itself as a spare, because it keeps its node ID, under which it may hold leases.
 //
 // It can also be an earlier store that is still admitted:
 //
 //  1. A member's store seems corrupt, and the catalog lists an empty successor.
-//  2. The member restarts before it learns that. The old store is intact again, so it deletes the empty one.
-//  3. The old replicas run, but wait for learners that do not exist. Listing the old store again cancels those
-//     exchanges.
+//  2. The member restarts before it learns that. The old store is intact again, so it deletes the
+//     empty one.
+//  3. The old replicas run, but wait for learners that do not exist. Listing the old store again
+//     cancels those exchanges.
 func (c *Catalog) offersSuccessor(m Member, reports Reports) bool {
 	r := reports[m.ID]
 	permitted := !c.AutoRepair.Disabled || m.Unwanted
@@ -155,8 +159,9 @@ func (c *Catalog) replaceStores(reports Reports, times Times) {
 	}
 }
 
-// connectedTo returns a member that is connected to the listed store of m, or 0. Such a store is not replaced.
-// Otherwise a leader that is cut off only from m would give up on a member that works.
+// connectedTo returns a member that is connected to the listed store of m, or 0. Such a store is
+// not replaced. Otherwise a leader that is cut off only from m would give up on a member that
+// works.
 func (c *Catalog) connectedTo(m Member, reports Reports) NodeID {
 	peer, _ := find(c.Members, func(peer Member) bool { return slices.Contains(reports[peer.ID].Connected, m.Store) })
 	return peer.ID
@@ -165,9 +170,9 @@ func (c *Catalog) connectedTo(m Member, reports Reports) NodeID {
 // quorumProblem names a group that has a replica on node and has no quorum, or returns "".
 //
 // A repair waits for a quorum in each of the member's groups. Suppose that the stores of two of a
-// group's three voters are unreadable at one start, while group 1 keeps its quorum. The group cannot
-// add a replica until one of those stores returns. Listing the members' new stores would repair
-// nothing, and they would no longer return to the only ones that can restore the quorum.
+// group's three voters are unreadable at one start, while group 1 keeps its quorum. The group
+// cannot add a replica until one of those stores returns. Listing the members' new stores would
+// repair nothing, and they would no longer return to the only ones that can restore the quorum.
 func (c *Catalog) quorumProblem(node NodeID, reports Reports) string {
 	for i, g := range c.Groups {
 		if g.hasReplicaOn(node) && !c.canCommit(groupID(i), reports) {
@@ -216,8 +221,9 @@ func (c *Catalog) replaceBlocker(m Member, reports Reports) string {
 	return ""
 }
 
-// RepairAdvice tells an operator what happens to a member that has lost its store. A replacement needs a quorum
-// in each group, so if half of some group's voters seem lost, the advice is to recover the cluster.
+// RepairAdvice tells an operator what happens to a member that has lost its store. A replacement
+// needs a quorum in each group, so if half of some group's voters seem lost, the advice is to
+// recover the cluster.
 func (c *Catalog) RepairAdvice(node NodeID, reports Reports) string {
 	for i, g := range c.Groups {
 		voters := g.voters()

@@ -10,20 +10,21 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// A Round is the result of asking every process that can be found what it knows. The asker starts with
-// the addresses of its seeds, and continues with those that the answers name; see package seeds. Every
-// decision that is made without a quorum follows from rounds: to join a cluster, to retire a store
-// (recovery.go), and to bootstrap a cluster (bootstrap.go).
+// A Round is the result of asking every process that can be found what it knows. The asker starts
+// with the addresses of its seeds, and continues with those that the answers name; see package
+// seeds. Every decision that is made without a quorum follows from rounds: to join a cluster, to
+// retire a store (recovery.go), and to bootstrap a cluster (bootstrap.go).
 //
-// An address is listed if the asker, or any process that has answered, finds it in its seeds. A round is
-// complete if every lookup has succeeded, and every listed address has answered.
+// An address is listed if the asker, or any process that has answered, finds it in its seeds. A
+// round is complete if every lookup has succeeded, and every listed address has answered.
 type Round struct {
 	// Lookup is the asker's own.
 	Lookup Lookup
-	// Answers has one element for each address that has answered, so a process can appear more than once.
-	// If the asker is a node, its own answer is among them.
+	// Answers has one element for each address that has answered, so a process can appear more than
+	// once. If the asker is a node, its own answer is among them.
 	Answers []Answer
-	// Errors holds the error of each address that has not answered, and of each of Lookup.Unresolved.
+	// Errors holds the error of each address that has not answered, and of each of
+	// Lookup.Unresolved.
 	Errors map[string]error
 	// Began precedes the lookup, and Ended follows the last answer.
 	Began, Ended time.Time
@@ -46,7 +47,8 @@ type Answer struct {
 	Config Bootstrap `cbor:"5,keyasint,omitzero"`
 	Lookup Lookup    `cbor:"6,keyasint,omitzero"`
 
-	// At most one of these three fields is set. If none is, the process has never heard of a cluster.
+	// At most one of these three fields is set. If none is, the process has never heard of a
+	// cluster.
 	Catalog *Catalog    `cbor:"7,keyasint,omitzero"`
 	Retired *Retirement `cbor:"8,keyasint,omitzero"`
 	Rejoin  bool        `cbor:"9,keyasint,omitzero"` // the process has had a catalog, and cannot read it
@@ -58,7 +60,8 @@ type Answer struct {
 	// Started is set once the process has let its rollout go on; see started.go.
 	Started bool `cbor:"13,keyasint,omitzero"`
 
-	// At is set by the asker, to the address that it has dialed. It is empty in an answer that needed no dial.
+	// At is set by the asker, to the address that it has dialed. It is empty in an answer that
+	// needed no dial.
 	At string `cbor:"12,keyasint,omitzero"`
 }
 
@@ -99,12 +102,12 @@ func (r Round) listed() Lookup {
 	return Lookup{Addresses: sortedSet(addresses), Unresolved: sortedSet(unresolved)}
 }
 
-// Silent returns the listed addresses that have not answered, and the seeds that some process could not
-// resolve. It is empty if the round is complete.
+// Silent returns the listed addresses that have not answered, and the seeds that some process could
+// not resolve. It is empty if the round is complete.
 //
-// A refused connection is no answer. A firewall can refuse it for a member that runs, and a member that
-// keeps crashing still has its data. An address that is only in a catalog need not answer, because that of
-// a deleted process never will.
+// A refused connection is no answer. A firewall can refuse it for a member that runs, and a member
+// that keeps crashing still has its data. An address that is only in a catalog need not answer,
+// because that of a deleted process never will.
 func (r Round) Silent() []string {
 	listed := r.listed()
 	answered := func(address string) bool { return r.any(func(a Answer) bool { return a.At == address }) }
@@ -112,8 +115,9 @@ func (r Round) Silent() []string {
 	return sortedSet(append(unanswered, listed.Unresolved...))
 }
 
-// describeSilent describes a result of Silent that is not empty. It gives addresses, which an Order needs, and adds
-// the name of any missing member that had the address. A new process may have taken it since.
+// describeSilent describes a result of Silent that is not empty. It gives addresses, which an Order
+// needs, and adds the name of any missing member that had the address. A new process may have taken
+// it since.
 func (r Round) describeSilent(silent []string) string {
 	const maxNamed = 8
 	unresolved := r.listed().Unresolved
@@ -135,8 +139,8 @@ func (r Round) describeSilent(silent []string) string {
 	return "no answer from " + strings.Join(names, ", ")
 }
 
-// checkSize returns an error unless enough processes have answered for a new cluster. It uses the highest
-// configured size, so that one process with a Size of 1 cannot decide for the others.
+// checkSize returns an error unless enough processes have answered for a new cluster. It uses the
+// highest configured size, so that one process with a Size of 1 cannot decide for the others.
 func (r Round) checkSize() error {
 	size := 0
 	for _, a := range r.Answers {
@@ -158,7 +162,8 @@ func (r Round) checkSize() error {
 	return nil
 }
 
-// clusters returns the newest catalog of each cluster that a process remembers. Each supersedes those after it.
+// clusters returns the newest catalog of each cluster that a process remembers. Each supersedes
+// those after it.
 func (r Round) clusters() (clusters []*Catalog) {
 	for _, a := range r.Answers {
 		if c := a.Remembered(); c != nil {
@@ -175,14 +180,14 @@ func (r Round) whole() []*Catalog {
 	return slices.DeleteFunc(r.clusters(), func(c *Catalog) bool { return len(r.lostGroups(c)) > 0 || order.covers(c) })
 }
 
-// present reports whether a store of the cluster of c has answered. A failed store counts, because a
-// restart brings its data back. So does one that has yet to learn that a bootstrap has chosen it.
+// present reports whether a store of the cluster of c has answered. A failed store counts, because
+// a restart brings its data back. So does one that has yet to learn that a bootstrap has chosen it.
 func (r Round) present(c *Catalog, store StoreID) bool {
 	return r.any(func(a Answer) bool { return a.Report.Store == store && (a.Catalog == nil || a.in(c)) })
 }
 
-// lostGroups returns the groups of c whose logs conflict, and those that have no leader and may be unable
-// to elect one with the stores that are present.
+// lostGroups returns the groups of c whose logs conflict, and those that have no leader and may be
+// unable to elect one with the stores that are present.
 func (r Round) lostGroups(c *Catalog) (groups []int) {
 	for i, g := range c.Groups {
 		group := groupID(i)
@@ -199,12 +204,13 @@ func (r Round) hasConflict(c *Catalog, group statemachine.GroupID) bool {
 	return r.any(func(a Answer) bool { return a.in(c) && len(a.Report.Replicas[group].Conflicts) > 0 })
 }
 
-// canElect reports whether the present replicas are a majority of every membership that the group may
-// have in Raft. That can be ahead of the catalog:
+// canElect reports whether the present replicas are a majority of every membership that the group
+// may have in Raft. That can be ahead of the catalog:
 //
 //  1. A, B and C vote. D replaces C, which is down, so the leader removes C from Raft.
 //  2. B is lost before D is promoted, and C returns.
-//  3. By the catalog, A and C are a majority. In Raft, A is one of two voters, and waits for B for good.
+//  3. By the catalog, A and C are a majority. In Raft, A is one of two voters, and waits for B for
+//     good.
 //
 // Likewise, a learner that is lost may have been promoted. So the worst case counts: every absent
 // replica votes, and of the present ones only those that are neither joining nor leaving.

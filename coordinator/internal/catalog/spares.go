@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// This file chooses the members. Every process with a store that the catalog does not list is a spare.
-// Plan keeps Size candidates, and changes them in one way: it exchanges a member for a spare. The
-// spare becomes a candidate, and the member stops being one. Its replicas then move as exchange.go
-// describes, and the catalog drops it with the last of them.
+// This file chooses the members. Every process with a store that the catalog does not list is a
+// spare. Plan keeps Size candidates, and changes them in one way: it exchanges a member for a
+// spare. The spare becomes a candidate, and the member stops being one. Its replicas then move as
+// exchange.go describes, and the catalog drops it with the last of them.
 //
-// Further processes never become members. Suppose that they did, and that an application scaled from three
-// processes to seven and back. Four of seven voters would be gone.
+// Further processes never become members. Suppose that they did, and that an application scaled
+// from three processes to seven and back. Four of seven voters would be gone.
 
 const (
 	// DefaultReplaceAfter is the default of Report.ReplaceAfter.
@@ -75,15 +75,15 @@ func (c *Catalog) sharingZone(zone string, except NodeID) int {
 	return count(c.candidates(), func(m Member) bool { return zone != "" && m.Zone == zone && m.ID != except })
 }
 
-// addCandidate makes the best spare a candidate, or returns false if there is none. replaced is the member
-// whose place it takes, or 0.
+// addCandidate makes the best spare a candidate, or returns false if there is none. replaced is the
+// member whose place it takes, or 0.
 //
 // A member that has returned during its own exchange counts as the best spare. Otherwise:
 //
 //  1. C is down, and is exchanged for the only spare, D. Some groups remove C.
 //  2. D is lost, and C returns.
-//  3. The other groups keep C for lack of a replacement, so C never becomes a spare. The first groups
-//     have two working voters, although three processes run.
+//  3. The other groups keep C for lack of a replacement, so C never becomes a spare. The first
+//     groups have two working voters, although three processes run.
 //
 // A proven spare is better than a new one, even than one in a better zone. Otherwise:
 //
@@ -120,8 +120,8 @@ func (c *Catalog) addMember(m Member) {
 	slices.SortFunc(c.Members, compareMembers)
 }
 
-// reserved returns the number of spares that addCandidate must leave: one for each voter that is down, unless
-// replaced is a voter itself. Otherwise:
+// reserved returns the number of spares that addCandidate must leave: one for each voter that is
+// down, unless replaced is a voter itself. Otherwise:
 //
 //  1. A, B and C vote, and the fourth member is missing or never catches up.
 //  2. C is wiped. Before its exchange is due, its new store becomes the fourth member and votes.
@@ -144,7 +144,8 @@ func falseFirst(a, b bool) int {
 	return 1
 }
 
-// canReinstate reports whether m is being exchanged for a reason that has passed, or only for its zone.
+// canReinstate reports whether m is being exchanged for a reason that has passed, or only for its
+// zone.
 func (c *Catalog) canReinstate(m Member, reports Reports) bool {
 	wanted := !m.Leaving && !m.Stopping && !m.Unwanted
 	return m.Exchange != "" && wanted && reports.Running(m) && reports[m.ID].MachineVersion >= c.MachineVersion
@@ -155,8 +156,8 @@ func (c *Catalog) isJoining(node NodeID) bool {
 	return c.hasAnyReplica(node) && !c.hasReplica(node, func(r Replica) bool { return r.Voter })
 }
 
-// exchangeReason says why the candidate m should be exchanged, and how long that must have been so. The
-// reason is empty if m should stay.
+// exchangeReason says why the candidate m should be exchanged, and how long that must have been so.
+// The reason is empty if m should stay.
 func (c *Catalog) exchangeReason(m Member, reports Reports) (reason string, delay time.Duration) {
 	var brief, replaceAfter time.Duration
 	for _, other := range c.Members {
@@ -191,7 +192,8 @@ func (c *Catalog) hasStalledReplica(m Member, reports Reports) bool {
 	return false
 }
 
-// chooseMembers brings the number of candidates to Size, and starts and cancels the exchanges of members.
+// chooseMembers brings the number of candidates to Size, and starts and cancels the exchanges of
+// members.
 func (c *Catalog) chooseMembers(reports Reports, times Times) {
 	c.cancelForReturned(reports, times)
 	c.grow(reports)
@@ -226,8 +228,8 @@ func (c *Catalog) chooseMembers(reports Reports, times Times) {
 	}
 }
 
-// cancelForReturned cancels the exchange of each member that has returned, unless a voter has been marked
-// as leaving for it or for its successor.
+// cancelForReturned cancels the exchange of each member that has returned, unless a voter has been
+// marked as leaving for it or for its successor.
 func (c *Catalog) cancelForReturned(reports Reports, times Times) {
 	for _, m := range c.Members {
 		if m.SharesZone {
@@ -260,8 +262,8 @@ func (c *Catalog) grow(reports Reports) {
 	}
 }
 
-// shrink removes the candidates beyond Size: first those that are down, then those that are about to go, then
-// those that do not vote yet, and then those that share a zone.
+// shrink removes the candidates beyond Size: first those that are down, then those that are about
+// to go, then those that do not vote yet, and then those that share a zone.
 func (c *Catalog) shrink(reports Reports) {
 	for len(c.candidates()) > c.Size {
 		worst := slices.MaxFunc(c.candidates(), func(a, b Member) int {
@@ -307,8 +309,8 @@ func (c *Catalog) sizeWarnings(reports Reports) []string {
 	return nil
 }
 
-// SpareProblem explains why the cluster is about to need a spare, or returns "". A spare does not count as
-// started until then. Otherwise:
+// SpareProblem explains why the cluster is about to need a spare, or returns "". A spare does not
+// count as started until then. Otherwise:
 //
 //  1. A rollout stops A before it starts A's successor, D. B and C have a quorum.
 //  2. D counts as started while it is a spare, so the rollout kills B.
@@ -340,27 +342,30 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 
 // HandoverProblem explains why node, whose process is stopping, should keep running, or returns "".
 //
-// A member runs until it is replaced, because a rollout does not wait for the processes that it has told to
-// stop. Without a spare it may exit, as in a restart with the same store. But only one voter of a group may:
+// A member runs until it is replaced, because a rollout does not wait for the processes that it has
+// told to stop. Without a spare it may exit, as in a restart with the same store. But only one
+// voter of a group may:
 //
 //  1. A and B begin to stop together. Their successors have not started yet.
 //  2. Both see no spare, and exit. Their disks are deleted.
 //  3. The successors arrive, but C alone cannot add them.
 //
-// So a member first waits until the catalog says that it is stopping. Of two such marks one is committed
-// later, and the member with that one sees both.
+// So a member first waits until the catalog says that it is stopping. Of two such marks one is
+// committed later, and the member with that one sees both.
 //
-// Nobody waits if the whole cluster is stopping. A member that is down counts as stopping only if it has the mark,
-// and the lack of a quorum is no reason to exit either. Otherwise:
+// Nobody waits if the whole cluster is stopping. A member that is down counts as stopping only if
+// it has the mark, and the lack of a quorum is no reason to exit either. Otherwise:
 //
 //  1. A and B wait for their successors, as above.
 //  2. C crashes, and restarts a second later with its store.
 //  3. In that second, A and B see no member that stays, and exit. C never has a quorum again.
 //
-// The same would happen if C had restarted and still had the mark, so a running member's own report decides.
-// C may also be a successor that does not vote yet: it shows that the cluster is meant to go on.
+// The same would happen if C had restarted and still had the mark, so a running member's own report
+// decides. C may also be a successor that does not vote yet: it shows that the cluster is meant to
+// go on.
 //
-// A member with persistent storage loses nothing by exiting, so it waits only if the handover can proceed.
+// A member with persistent storage loses nothing by exiting, so it waits only if the handover can
+// proceed.
 func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 	if c.IsSpare(node) {
 		return c.spareExitProblem(reports)
@@ -403,12 +408,14 @@ func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 	return ""
 }
 
-// spareExitProblem is HandoverProblem for a spare. The reports must be from after the members have learned that
-// it is stopping. Suppose that a spare exited at once:
+// spareExitProblem is HandoverProblem for a spare. The reports must be from after the members have
+// learned that it is stopping. Suppose that a spare exited at once:
 //
-//  1. All processes are told to stop. The leader of StorageGroup learns that member A is stopping before it learns that spare D is.
+//  1. All processes are told to stop. The leader of StorageGroup learns that member A is stopping
+//     before it learns that spare D is.
 //  2. It commits a catalog that marks A as stopping, and exchanges it for D. Meanwhile D exits.
-//  3. D is now a member that is down and has no mark, so the others wait for it until they are killed.
+//  3. D is now a member that is down and has no mark, so the others wait for it until they are
+//     killed.
 //
 // So D waits for A's mark. If that catalog has chosen D, it continues as a member.
 func (c *Catalog) spareExitProblem(reports Reports) string {

@@ -47,8 +47,9 @@ func (r Round) CheckStart(previous string, unavailable func(error) bool) StartCh
 	// A process that has reached itself at its seeds has a valid certificate, and can be found.
 	reached := count(r.Lookup.Addresses, r.leadsToAsker)
 	// A StatefulSet with the policy OrderedReady creates its second pod only when the first has
-	// started, so the seeds cannot lead to any other yet. A process with a catalog would find a running
-	// cluster through that, and one with an empty volume is taken to be part of a first deployment.
+	// started, so the seeds cannot lead to any other yet. A process with a catalog would find a
+	// running cluster through that, and one with an empty volume is taken to be part of a first
+	// deployment.
 	firstDeployment := !self.Report.Ephemeral && len(r.Lookup.Unresolved) == 0
 	isFirst := reached == len(r.Lookup.Addresses) && (self.Remembered() != nil || firstDeployment)
 	if reached == 0 || check.SeedsErr != nil && !isFirst {
@@ -126,15 +127,16 @@ func (r Round) checkSeeds(previous string) error {
 // checkUnresolved returns an error if the asker cannot resolve a seed, and it may be misspelled.
 func (r Round) checkUnresolved() error {
 	self := r.Answers[0]
-	// If each member has a seed of its own, the name of one that is gone may not resolve. So allow one
-	// unresolved seed for each missing member, as long as the total does not exceed Size.
+	// If each member has a seed of its own, the name of one that is gone may not resolve. So allow
+	// one unresolved seed for each missing member, as long as the total does not exceed Size.
 	resolved := len(r.Lookup.Addresses)
 	allowed := min(len(r.Missing()), self.Config.Size-resolved)
 	if resolved > 0 && len(r.Lookup.Unresolved) <= allowed {
 		return nil
 	}
 	for _, seed := range sortedSet(r.Lookup.Unresolved) {
-		// If another process has started and cannot resolve it either, this release is not the cause.
+		// If another process has started and cannot resolve it either, this release is not the
+		// cause.
 		shared := r.any(func(a Answer) bool {
 			return a.Node != self.Node && a.Started && slices.Contains(a.Lookup.Unresolved, seed)
 		})

@@ -80,8 +80,8 @@ type GroupStatus struct {
 // HasQuorum reports whether more than half of the voters are running.
 func (s GroupStatus) HasQuorum() bool { return s.Running >= Quorum(len(s.Voters)) }
 
-// FormatGroups names some of a cluster's total groups, for a sentence such as "no quorum in ...". It
-// returns "group 2", "groups 1, 3" or "any group".
+// FormatGroups names some of a cluster's total groups, for a sentence such as "no quorum in ...".
+// It returns "group 2", "groups 1, 3" or "any group".
 func FormatGroups(groups []int, total int) string {
 	switch len(groups) {
 	case 1:
@@ -212,8 +212,8 @@ func (c *Catalog) problem(m Member, reports Reports) string {
 	return c.Label(m.ID) + " is unreachable"
 }
 
-// electionTimeoutWarnings warns if the running members have different election timeouts. The catalog does
-// not store the value, so that a rollout can change it.
+// electionTimeoutWarnings warns if the running members have different election timeouts. The
+// catalog does not store the value, so that a rollout can change it.
 func (c *Catalog) electionTimeoutWarnings(reports Reports) []string {
 	first, _ := find(c.Members, reports.Running)
 	for _, m := range c.Members {
@@ -224,8 +224,8 @@ func (c *Catalog) electionTimeoutWarnings(reports Reports) []string {
 	return nil
 }
 
-// policyWarnings names the running members and spares that cannot load their policy file, and two of the
-// others if their files differ.
+// policyWarnings names the running members and spares that cannot load their policy file, and two
+// of the others if their files differ.
 func (c *Catalog) policyWarnings(reports Reports) (warnings []string) {
 	var loaded []Member
 	for _, m := range slices.Concat(c.Members, c.spares(reports)) {
@@ -298,8 +298,9 @@ func (c *Catalog) blocker(group statemachine.GroupID, reports Reports, problems 
 		return fmt.Sprintf("%s is stalled in group %d", c.Label(id.Node()), group)
 	}
 	// A learner whose member has a problem always blocks the change. A voter does so only if a
-	// majority is missing. Both a majority of the wanted replicas and a majority of those that are not
-	// leaving must work. The latter include a voter that is being removed but has no replacement yet.
+	// majority is missing. Both a majority of the wanted replicas and a majority of those that are
+	// not leaving must work. The latter include a voter that is being removed but has no
+	// replacement yet.
 	remaining := slices.DeleteFunc(slices.Clone(g.Replicas), func(r Replica) bool { return r.Leaving })
 	quorum := majority(g.wanted(), func(r Replica) bool { return problem(r.ID) == "" }) &&
 		majority(remaining, func(r Replica) bool { return problem(r.ID) == "" })

@@ -21,8 +21,8 @@ func (c *Catalog) HasQuorum(reports Reports) bool {
 // recorded the sender's start as the latest of that store. quorumLost is set if the node has tried
 // to reach its peers, and has been without a quorum for some time; see HasQuorum.
 //
-// A catalog can remove the node, and is not signed. Suppose that copies of all stores have run
-// as a cluster of their own. Their catalogs are newer than c, and would stop a cluster that works. A
+// A catalog can remove the node, and is not signed. Suppose that copies of all stores have run as a
+// cluster of their own. Their catalogs are newer than c, and would stop a cluster that works. A
 // node that has a quorum needs no such source.
 //
 // Without a quorum it does. Suppose that the node was down while all other members were replaced.
@@ -36,8 +36,8 @@ func (c *Catalog) Trusts(offered *Catalog, admitted, quorumLost bool) bool {
 	case quorumLost:
 		return true
 	}
-	// A sole voter is always a quorum, even if it is a backup from before the cluster grew. Only the
-	// later members can expose it; see ProvesRollback.
+	// A sole voter is always a quorum, even if it is a backup from before the cluster grew. Only
+	// the later members can expose it; see ProvesRollback.
 	soleVoter := len(c.Groups[StorageGroup-1].Replicas) == 1
 	return admitted || soleVoter
 }

@@ -18,8 +18,8 @@ import (
 // rely on when they prune fences.
 //
 // A raise never lowers the counter, so the order of tokens depends on the clock only after such a
-// loss. A wrong clock can do two kinds of harm then. One that is behind leaves the counter below the
-// lost tokens. One that was ahead at an earlier raise has produced tokens that the correct time
+// loss. A wrong clock can do two kinds of harm then. One that is behind leaves the counter below
+// the lost tokens. One that was ahead at an earlier raise has produced tokens that the correct time
 // does not reach. The value is therefore the [MedianToken] of the members' clocks.
 
 // TokenReading is a wall-clock time in microseconds since 2026; see token.At.
@@ -28,8 +28,8 @@ type TokenReading uint64
 // TokenAt returns the reading for t, or zero if t is before 2026.
 func TokenAt(t time.Time) TokenReading { return TokenReading(token.At(t)) }
 
-// Until returns how long a clock that reads r needs to reach a counter. It is negative if the clock has
-// passed the counter.
+// Until returns how long a clock that reads r needs to reach a counter. It is negative if the clock
+// has passed the counter.
 func (r TokenReading) Until(counter uint64) time.Duration {
 	return (time.Duration(counter) - time.Duration(r)) * time.Microsecond
 }
@@ -37,12 +37,12 @@ func (r TokenReading) Until(counter uint64) time.Duration {
 // plausible reports whether r is between the years 2026 and 2168.
 func (r TokenReading) plausible() bool { return r > 0 && uint64(r) <= statemachine.MaxRaiseCounter }
 
-// MedianToken returns the median of the plausible readings, or zero if there are none. It ignores the
-// others, such as that of a clock that was reset to 1970. It overwrites readings.
+// MedianToken returns the median of the plausible readings, or zero if there are none. It ignores
+// the others, such as that of a clock that was reset to 1970. It overwrites readings.
 //
-// Of two readings in the middle, it takes the lower. Suppose that a member whose clock is years ahead
-// restarts while a peer is down, and so knows only two clocks. A raise to the higher could never be
-// undone. A raise that is too low is corrected once the third clock is known.
+// Of two readings in the middle, it takes the lower. Suppose that a member whose clock is years
+// ahead restarts while a peer is down, and so knows only two clocks. A raise to the higher could
+// never be undone. A raise that is too low is corrected once the third clock is known.
 func MedianToken(readings []TokenReading) TokenReading {
 	slices.Sort(readings)
 	sorted := slices.DeleteFunc(readings, func(r TokenReading) bool { return !r.plausible() })
@@ -91,9 +91,9 @@ func (c *PeerClocks) Forget(peer statemachine.NodeID) {
 // Now returns the median of this member's clock and those of the peers for which isMember is true.
 //
 // It advances a peer's last reading by the time since it arrived, so a peer that has become
-// unreachable still counts. Otherwise only two of three clocks would be left while a member is down,
-// and one that is behind would hold the counter back. That time is measured on the monotonic clock,
-// so a jump of this member's wall clock does not move the readings of its peers.
+// unreachable still counts. Otherwise only two of three clocks would be left while a member is
+// down, and one that is behind would hold the counter back. That time is measured on the monotonic
+// clock, so a jump of this member's wall clock does not move the readings of its peers.
 func (c *PeerClocks) Now(isMember func(statemachine.NodeID) bool) TokenReading {
 	const usualMembers = 9 // up to this many readings need no allocation
 	readings := make([]TokenReading, 0, usualMembers)

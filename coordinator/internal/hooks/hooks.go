@@ -27,7 +27,8 @@ type Env struct {
 	Network netstream.Network
 	// Node, if not zero, replaces the random ID of a member that has no store yet.
 	Node statemachine.NodeID
-	// NotAdmin makes a client with transport.Insecure an ordinary client instead of an administrator.
+	// NotAdmin makes a client with transport.Insecure an ordinary client instead of an
+	// administrator.
 	NotAdmin bool
 	// ProtocolVersion is the version that the process announces. The default is protocol.Version.
 	ProtocolVersion uint16
@@ -45,7 +46,8 @@ type Env struct {
 	// DisableLeaderBalancing stops the node from balancing leaders and from detecting that
 	// it is slow. It still steps down when it closes or is low on disk space.
 	DisableLeaderBalancing bool
-	// LeadersPinned reports whether a test has chosen the leaders, so that the node must not balance them.
+	// LeadersPinned reports whether a test has chosen the leaders, so that the node must not
+	// balance them.
 	LeadersPinned func() bool
 	// Gauge returns the free bytes on the file system that holds dir.
 	Gauge func(dir string) (uint64, error)
@@ -57,14 +59,14 @@ type Env struct {
 	// disk does. Unlike the methods of FileSystems, it is called with no mutex held, so blocking
 	// does not stop the clock of a synctest bubble.
 	OnLogWrite func(entryBytes int)
-	// OnLogSynced is called with a replica's durable term and the end of its durable log, when it starts and
-	// after each write. A value that has not changed may be 0. It must not block.
+	// OnLogSynced is called with a replica's durable term and the end of its durable log, when it
+	// starts and after each write. A value that has not changed may be 0. It must not block.
 	OnLogSynced func(group, replica, term, last uint64)
-	// OnApply is called after a replica has applied the entries up to last and delivered their events. It may
-	// block, which stalls the apply loop.
+	// OnApply is called after a replica has applied the entries up to last and delivered their
+	// events. It may block, which stalls the apply loop.
 	OnApply func(group, replica, last uint64)
-	// BeforeEntry is called before a state machine applies an entry. It must not block, but may panic
-	// as a faulty state machine would.
+	// BeforeEntry is called before a state machine applies an entry. It must not block, but may
+	// panic as a faulty state machine would.
 	BeforeEntry func()
 	// OnChange is called after the process sees an entry of its session, a state copy or a
 	// leader change, and when a route changes. It must not block.
@@ -90,7 +92,8 @@ const (
 	TruncationReport FlowMessage = "report of a truncation"
 )
 
-// A LoseFunc is called for each flow-control message, and returns true to lose it. It must not block.
+// A LoseFunc is called for each flow-control message, and returns true to lose it. It must not
+// block.
 type LoseFunc func(FlowMessage) bool
 
 // Message reports whether to lose a message. A nil LoseFunc loses none.

@@ -44,19 +44,22 @@ func (p *Policy) CheckAcquire(a statemachine.Acquire) (_ statemachine.Denial, de
 	return statemachine.Denial{}, false
 }
 
-// ExceedsMaxTTL reports whether a TTL and a lock-delay together exceed maxTTL. Their sum is how long a
-// dead process keeps a key locked. It is not computed, because a client could make it overflow.
+// ExceedsMaxTTL reports whether a TTL and a lock-delay together exceed maxTTL. Their sum is how
+// long a dead process keeps a key locked. It is not computed, because a client could make it
+// overflow.
 func ExceedsMaxTTL(ttl, lockDelay, maxTTL time.Duration) bool {
 	return ttl > maxTTL || lockDelay > maxTTL-ttl
 }
 
 func exceeds(d, limit time.Duration) bool { return limit != 0 && d > limit }
 
-// Restrict changes the commands of a batch to what p allows, and reports whether it has changed any.
-// It replaces each Acquire that lacks a right with a Deny, and lowers the MaxWaiters of the others.
+// Restrict changes the commands of a batch to what p allows, and reports whether it has changed
+// any. It replaces each Acquire that lacks a right with a Deny, and lowers the MaxWaiters of the
+// others.
 //
 // It never shortens a duration. The holder would not know, and would rely on its lease for longer
-// than the group keeps it. It allows all other commands, so a tenant can always give up what it has.
+// than the group keeps it. It allows all other commands, so a tenant can always give up what it
+// has.
 func (p *Policy) Restrict(commands []statemachine.Command) (changed bool) {
 	if p == nil {
 		return false
@@ -83,11 +86,12 @@ func (p *Policy) LimitsQueue(own uint64) bool {
 	return p != nil && p.MaxWaiters != 0 && (own == 0 || own > uint64(p.MaxWaiters))
 }
 
-// Readable returns the prefixes of the keys that start with prefix and that p allows its tenant to read.
-// They are sorted, and no key has two of them.
+// Readable returns the prefixes of the keys that start with prefix and that p allows its tenant to
+// read. They are sorted, and no key has two of them.
 //
-// A list reads these ranges one after the other. If it read all keys and dropped the hidden ones, its
-// time and its cursor would reveal them, and a million hidden keys could lie between two visible ones.
+// A list reads these ranges one after the other. If it read all keys and dropped the hidden ones,
+// its time and its cursor would reveal them, and a million hidden keys could lie between two
+// visible ones.
 func (p *Policy) Readable(prefix string) []string {
 	if p.MayRead(prefix) {
 		return []string{prefix}
@@ -103,15 +107,16 @@ func (p *Policy) Readable(prefix string) []string {
 	return readable
 }
 
-// Redact hides the keys that p does not allow its tenant to read, and the processes that wait for them.
-// It modifies queues. secret must be random and unknown to clients.
+// Redact hides the keys that p does not allow its tenant to read, and the processes that wait for
+// them. It modifies queues. secret must be random and unknown to clients.
 //
-// It keeps the queues themselves. Suppose that A waits for a key of B, B for one of C, and C for one of
-// A, and that each may read only the two keys that it uses. Without the third queue, none of them
-// would find the cycle. The detector only compares keys, so a keyed hash serves as well.
+// It keeps the queues themselves. Suppose that A waits for a key of B, B for one of C, and C for
+// one of A, and that each may read only the two keys that it uses. Without the third queue, none of
+// them would find the cycle. The detector only compares keys, so a keyed hash serves as well.
 //
-// A waiter's name is also replaced with a hash, because the detector divides its work among tenants. If
-// all hidden names looked alike, the false claims of one could keep it from following those of the rest.
+// A waiter's name is also replaced with a hash, because the detector divides its work among
+// tenants. If all hidden names looked alike, the false claims of one could keep it from following
+// those of the rest.
 func (p *Policy) Redact(queues []statemachine.WaitQueue, secret []byte) {
 	hiddenNames := map[statemachine.Process]string{} // by tenant
 	for i := range queues {

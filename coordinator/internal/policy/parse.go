@@ -8,11 +8,12 @@ import (
 	"time"
 )
 
-// Parse reads a policy file, whose format member.Config.PolicyFile describes. minTTL is the shortest TTL
-// that a request can have. An error begins with the number of the line.
+// Parse reads a policy file, whose format member.Config.PolicyFile describes. minTTL is the
+// shortest TTL that a request can have. An error begins with the number of the line.
 //
-// Parse rejects unknown fields, repeated names and null. json.Unmarshal accepts all three, so an operator
-// who denied a tenant at the top of the file would not notice that its old entry further down still applies.
+// Parse rejects unknown fields, repeated names and null. json.Unmarshal accepts all three, so an
+// operator who denied a tenant at the top of the file would not notice that its old entry further
+// down still applies.
 func Parse(data []byte, minTTL time.Duration) (Rules, error) {
 	atOffset := func(offset int64, err error) error {
 		return fmt.Errorf("line %d: %w", 1+bytes.Count(data[:offset], []byte("\n")), err)

@@ -21,15 +21,16 @@ import (
 // DefaultName is the name of the policy for all tenants that have none of their own.
 const DefaultName = "*"
 
-// MaxPrefixes is the maximum length of Policy.Lock and of Policy.Read. A member compares each key with all of them.
+// MaxPrefixes is the maximum length of Policy.Lock and of Policy.Read. A member compares each key
+// with all of them.
 const MaxPrefixes = 64
 
 // Policy lists the rights of one tenant. It is immutable once it is part of Rules. A nil *Policy
 // allows everything.
 type Policy struct {
 	Name string `cbor:"1,keyasint,omitzero"`
-	// Lock lists the prefixes of the keys that the tenant may lock and read. Read lists those that it
-	// may only read.
+	// Lock lists the prefixes of the keys that the tenant may lock and read. Read lists those that
+	// it may only read.
 	Lock []string `cbor:"2,keyasint,omitzero"`
 	Read []string `cbor:"3,keyasint,omitzero"`
 
@@ -88,9 +89,11 @@ func checkName(name string) error {
 // Rules holds the policies of all tenants. It is immutable. The zero value allows everything.
 type Rules struct {
 	Policies map[string]*Policy // by name
-	// Unknown is set if the member has a policy file, but has never loaded it. It then serves no tenant.
+	// Unknown is set if the member has a policy file, but has never loaded it. It then serves no
+	// tenant.
 	Unknown bool
 }
 
-// For returns the policy that applies to a tenant: its own, or else the default policy, or else nil.
+// For returns the policy that applies to a tenant: its own, or else the default policy, or else
+// nil.
 func (r Rules) For(name string) *Policy { return cmp.Or(r.Policies[name], r.Policies[DefaultName]) }

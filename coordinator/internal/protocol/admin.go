@@ -5,14 +5,16 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// AdminRequest is the argument of Reader.Admin. At most one of Change, Revoke, Detached, Raise and the Read fields is
-// set. If none is, the request asks for a description of the cluster, which is AdminResult.Status.
+// AdminRequest is the argument of Reader.Admin. At most one of Change, Revoke, Detached, Raise and
+// the Read fields is set. If none is, the request asks for a description of the cluster, which is
+// AdminResult.Status.
 type AdminRequest struct {
 	// Change is a change to commit to the catalog.
 	Change catalog.Change `cbor:"1,keyasint,omitzero"`
 	// Revoke is a revocation to commit. It needs a replica of the key's group.
 	Revoke *statemachine.Revoke `cbor:"2,keyasint,omitzero"`
-	// Detached is a change of a detached lock. It needs a replica of the key's group, but no admin certificate.
+	// Detached is a change of a detached lock. It needs a replica of the key's group, but no admin
+	// certificate.
 	Detached *DetachedChange `cbor:"9,keyasint,omitzero"`
 	// Raise raises the token counter of a group. It needs a replica of that group.
 	Raise *TokenRaise `cbor:"8,keyasint,omitzero"`

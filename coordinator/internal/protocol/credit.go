@@ -6,14 +6,15 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// A Credit tells a session how many acquires its member has room for. It is advice: the member drops
-// what does not fit, with or without credit. Package relay describes the rules.
+// A Credit tells a session how many acquires its member has room for. It is advice: the member
+// drops what does not fit, with or without credit. Package relay describes the rules.
 type Credit struct {
 	// Bytes is positive, and counts as CommandBytes does. The last acquire may exceed it.
 	Bytes int `cbor:"1,keyasint,omitzero"`
 	// Latency is the longest time that a recent commit has taken.
 	Latency time.Duration `cbor:"2,keyasint,omitzero"`
-	// Waited is how long the request for the credit has waited for room. Unless it is zero, the member is busy.
+	// Waited is how long the request for the credit has waited for room. Unless it is zero, the
+	// member is busy.
 	Waited time.Duration `cbor:"3,keyasint,omitzero"`
 }
 

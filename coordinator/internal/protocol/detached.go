@@ -23,15 +23,16 @@ const (
 // HandleSecret proves the right to change one detached lock.
 type HandleSecret [16]byte
 
-// DetachedChange asks a member to commit a command for a detached lock. It is safe to repeat, and so
-// needs no session.
+// DetachedChange asks a member to commit a command for a detached lock. It is safe to repeat, and
+// so needs no session.
 type DetachedChange struct {
 	Op       DetachedOp    `cbor:"1,keyasint,omitzero"`
 	Key      string        `cbor:"2,keyasint,omitzero"`
 	Token    token.Token   `cbor:"3,keyasint,omitzero"`
 	Secret   HandleSecret  `cbor:"4,keyasint,omitzero"`
 	Duration time.Duration `cbor:"5,keyasint,omitzero"` // zero for DetachedRelease
-	// Lease and Owner are set for DetachedCreate. A member replaces Owner with that of the connection.
+	// Lease and Owner are set for DetachedCreate. A member replaces Owner with that of the
+	// connection.
 	Lease statemachine.LeaseID `cbor:"6,keyasint,omitzero"`
 	Owner statemachine.Owner   `cbor:"7,keyasint,omitzero"`
 }
@@ -55,12 +56,13 @@ func (c DetachedChange) Command() statemachine.Command {
 	return statemachine.ReleaseDetached{DetachedLock: lock}
 }
 
-// Outcome returns nil if the command of c, which m has applied, took effect. It returns a *catalog.Error
-// if the command was refused, and any other error if it must be repeated.
+// Outcome returns nil if the command of c, which m has applied, took effect. It returns a
+// *catalog.Error if the command was refused, and any other error if it must be repeated.
 //
-// m may have applied later entries too, so the sender of an extension or a release must first have read
-// that the lock is detached. Otherwise an extension could be applied while the lease is only marked, and
-// have no effect. If the lease then ended, Outcome would find a detached lock and report success.
+// m may have applied later entries too, so the sender of an extension or a release must first have
+// read that the lock is detached. Otherwise an extension could be applied while the lease is only
+// marked, and have no effect. If the lease then ended, Outcome would find a detached lock and
+// report success.
 //
 // A release succeeds if the lock is gone, because this or an earlier attempt may have released it.
 func (c DetachedChange) Outcome(m *statemachine.Machine) error {

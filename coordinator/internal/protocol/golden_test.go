@@ -9,9 +9,9 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// A watcher computes the digest of the key that it last saw, and a member compares it with its own. If
-// their versions computed different digests, the member would answer at once, and the watcher would
-// ask again without end.
+// A watcher computes the digest of the key that it last saw, and a member compares it with its own.
+// If their versions computed different digests, the member would answer at once, and the watcher
+// would ask again without end.
 func TestGolden_KeyDigests(t *testing.T) {
 	var text strings.Builder
 	for _, test := range []struct {

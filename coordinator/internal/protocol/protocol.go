@@ -53,8 +53,8 @@ type Member interface {
 	// timeout. Only the Sink reports whether the batch took effect.
 	Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, failed func())
 
-	// RequestCredit calls onCredit, which must not block, once the group has room for acquires of the
-	// process. It replaces an unanswered request. There is no answer if the Member fails first.
+	// RequestCredit calls onCredit, which must not block, once the group has room for acquires of
+	// the process. It replaces an unanswered request. There is no answer if the Member fails first.
 	RequestCredit(group statemachine.GroupID, onCredit func(Credit))
 
 	// Done returns a channel that is closed when the Member can no longer be used.
@@ -76,16 +76,17 @@ type Replicas interface {
 	// while the replicas are starting, or while the group's replica is applying entries.
 	Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink Sink) (cancel func())
 
-	// WaitKey blocks for as long as the key has this Key.Digest, like a KeyQuery with Unchanged set,
-	// but builds no result. Package relay uses it to wait first and read later.
+	// WaitKey blocks for as long as the key has this Key.Digest, like a KeyQuery with Unchanged
+	// set, but builds no result. Package relay uses it to wait first and read later.
 	WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error
 
-	// LogBytes returns the size of all entries that the replicas have written so far. It does not block.
+	// LogBytes returns the size of all entries that the replicas have written so far. It does not
+	// block.
 	LogBytes() uint64
 }
 
-// LocalReplicas is Replicas with flow control, for the member's own process. Its Propose may truncate a
-// batch, or ignore it without calling done.
+// LocalReplicas is Replicas with flow control, for the member's own process. Its Propose may
+// truncate a batch, or ignore it without calling done.
 type LocalReplicas interface {
 	Replicas
 
@@ -136,10 +137,11 @@ type Host interface {
 
 	// SetStarted records that the process has let its rollout go on. It does not block.
 	SetStarted()
-	// BeginHandover asks the cluster to replace this node, whose process is stopping. It does not block.
+	// BeginHandover asks the cluster to replace this node, whose process is stopping. It does not
+	// block.
 	BeginHandover()
-	// WaitHandover blocks until the cluster can do without this node. If ctx is done first, the error says
-	// what it waited for.
+	// WaitHandover blocks until the cluster can do without this node. If ctx is done first, the
+	// error says what it waited for.
 	WaitHandover(ctx context.Context) error
 
 	// Resign transfers this node's leaderships to other members. It returns when
@@ -168,7 +170,8 @@ var (
 	ErrDiskSpace      = errors.New("low disk space")
 )
 
-// An OutageError says what a cluster has lost, and when its locks return; see catalog.Decider.Outage.
+// An OutageError says what a cluster has lost, and when its locks return; see
+// catalog.Decider.Outage.
 type OutageError string
 
 func (e OutageError) Error() string { return string(e) }
@@ -176,7 +179,8 @@ func (e OutageError) Error() string { return string(e) }
 // ErrNoMemberReached ends the errors of a client that has never connected.
 var ErrNoMemberReached = errors.New("check that the members are running, and that this client has their addresses as its seeds")
 
-// ErrOverQuota means that a member has refused a query or connection because of a quota. The member is healthy.
+// ErrOverQuota means that a member has refused a query or connection because of a quota. The member
+// is healthy.
 var ErrOverQuota = errors.New("quota exceeded")
 
 // Version is the version of the protocols of all services. A release that changes one of them
@@ -213,8 +217,8 @@ const (
 	// CodeUnconfirmed means that the node may run from a copy of its data directory. The rejecting
 	// node may decide otherwise later.
 	CodeUnconfirmed netstream.Code = 267
-	// CodeDiverged means that the node's data directory has run together with a copy of the rejecting
-	// node's directory.
+	// CodeDiverged means that the node's data directory has run together with a copy of the
+	// rejecting node's directory.
 	CodeDiverged netstream.Code = 268
 	// CodeStorageFailed is like CodeFailed, for a node whose storage has failed. The reason gives
 	// the cause.
@@ -373,8 +377,8 @@ type Peer struct {
 	Err       error
 }
 
-// PeersToReport returns the peers whose errors are worth showing to a person. During an outage it omits those that
-// have left the seeds and do not respond, because they were probably deleted.
+// PeersToReport returns the peers whose errors are worth showing to a person. During an outage it
+// omits those that have left the seeds and do not respond, because they were probably deleted.
 func (h Health) PeersToReport() []Peer {
 	gone := func(p Peer) bool { return h.Outage != "" && !p.Listed && !RejectsWorkingPeer(p.Err) }
 	return slices.DeleteFunc(slices.Clone(h.Peers), gone)

@@ -12,8 +12,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// A Query describes a read. At most one of its operations is set. With none, it reads only Result.Index,
-// which every operation returns.
+// A Query describes a read. At most one of its operations is set. With none, it reads only
+// Result.Index, which every operation returns.
 type Query struct {
 	// Linearizable makes the read reflect every entry committed before it
 	// began. It requires a quorum.
@@ -32,7 +32,8 @@ type Query struct {
 // A KeyQuery reads the holders and waiters of a key. It sets Result.Found and Result.Key.
 type KeyQuery struct {
 	Key string `cbor:"1,keyasint,omitzero"`
-	// MaxWaiters limits the length of Key.Queue in the result, as does statemachine.MaxListedWaiters.
+	// MaxWaiters limits the length of Key.Queue in the result, as does
+	// statemachine.MaxListedWaiters.
 	MaxWaiters int `cbor:"2,keyasint,omitzero"`
 	// Unchanged, if set, makes the read wait for as long as the key has this Key.Digest. The
 	// result may still have that digest, for example if the change was undone meanwhile.
@@ -47,15 +48,15 @@ type RequestQuery struct {
 	RequestID string                 `cbor:"3,keyasint,omitzero"`
 }
 
-// A TokenQuery finds the request or delay of a key that has a token. It sets Result.Found, Result.Delayed
-// and Result.Detached.
+// A TokenQuery finds the request or delay of a key that has a token. It sets Result.Found,
+// Result.Delayed and Result.Detached.
 type TokenQuery struct {
 	Key   string      `cbor:"1,keyasint,omitzero"`
 	Token token.Token `cbor:"2,keyasint,omitzero"`
 }
 
-// A ListQuery reads a page of the keys in use that have the prefix and are greater than After. It sets
-// Result.Page and Result.More.
+// A ListQuery reads a page of the keys in use that have the prefix and are greater than After. It
+// sets Result.Page and Result.More.
 type ListQuery struct {
 	Prefix string `cbor:"1,keyasint,omitzero"`
 	After  string `cbor:"2,keyasint,omitzero"`
@@ -66,8 +67,8 @@ type ListQuery struct {
 	MaxWaiters int `cbor:"4,keyasint,omitzero"`
 }
 
-// A WaitQueuesQuery reads the queues in which the requests wait, from which package deadlock builds the
-// wait-for graph. It sets Result.WaitQueues.
+// A WaitQueuesQuery reads the queues in which the requests wait, from which package deadlock builds
+// the wait-for graph. It sets Result.WaitQueues.
 type WaitQueuesQuery struct {
 	Requests []statemachine.OwnedLease `cbor:"1,keyasint,omitzero"`
 }
@@ -131,8 +132,8 @@ func (q Query) Valid() bool {
 }
 
 // Eval runs q against m. It leaves Key.Remaining unset, because the state machine has no clock, and
-// Result.Policy, which only package relay knows. It also ignores KeyQuery.Unchanged, because waiting
-// would block the apply loop.
+// Result.Policy, which only package relay knows. It also ignores KeyQuery.Unchanged, because
+// waiting would block the apply loop.
 func (q Query) Eval(m *statemachine.Machine) Result {
 	r := Result{Index: m.Meta().Applied}
 	switch {
@@ -208,9 +209,9 @@ type Result struct {
 // Key is the state of a key that has a holder or waiters.
 type Key struct {
 	statemachine.KeySummary `cbor:"1,keyasint,omitzero"`
-	// Remaining estimates the time until the first lease expires if it is not
-	// renewed. If there is no lease and Holders[0] is a detached lock, it is the time until that ends.
-	// It may be negative.
+	// Remaining estimates the time until the first lease expires if it is not renewed. If there is
+	// no lease and Holders[0] is a detached lock, it is the time until that ends. It may be
+	// negative.
 	Remaining time.Duration `cbor:"2,keyasint,omitzero"`
 }
 

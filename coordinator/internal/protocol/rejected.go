@@ -55,9 +55,10 @@ func (e *PeerRejectedError) Error() string {
 	return fmt.Sprintf("this process rejected %s (%s): %s: %s", peer, e.Reason, e.Detail, e.Advice)
 }
 
-// RejectsWorkingPeer reports whether err is a rejected handshake with a peer that may well be voting.
-// Such a peer is no evidence of a lost quorum: if this process has the wrong certificate, for example,
-// all the others work without it. That does not hold for a peer whose storage or data is gone.
+// RejectsWorkingPeer reports whether err is a rejected handshake with a peer that may well be
+// voting. Such a peer is no evidence of a lost quorum: if this process has the wrong certificate,
+// for example, all the others work without it. That does not hold for a peer whose storage or data
+// is gone.
 func RejectsWorkingPeer(err error) bool {
 	var e *PeerRejectedError
 	if !errors.As(err, &e) {
@@ -73,7 +74,8 @@ func RejectsWorkingPeer(err error) bool {
 // ShowsUnavailable reports whether the error of a dial shows that no member works at the address. A
 // timeout or an untrusted certificate does not, because the dialing process may be the cause.
 //
-// A firewall or a wrong port can refuse a connection too, so no decision about leases may rely on this.
+// A firewall or a wrong port can refuse a connection too, so no decision about leases may rely on
+// this.
 func ShowsUnavailable(err error) bool {
 	var (
 		invalid  x509.CertificateInvalidError

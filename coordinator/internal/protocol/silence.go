@@ -7,27 +7,28 @@ import "time"
 //
 // A frozen process, a lost host and a link that drops packets close no connection. They look like a
 // process that has nothing to say, or whose disk is slow. Pings tell these apart, because they need
-// no disk. Members that share a group ping each other at a fixed rate, unless they are idle; see [PeerSilence]. A member can have
-// thousands of clients, so those ping it only while they wait for it; see [SilenceDetector]. Both follow
-// these rules:
+// no disk. Members that share a group ping each other at a fixed rate, unless they are idle; see
+// [PeerSilence]. A member can have thousands of clients, so those ping it only while they wait for
+// it; see [SilenceDetector]. Both follow these rules:
 //
 //  1. The other process is silent if nothing arrives within a limit. Any byte counts, because on a
 //     narrow link a ping can be behind a large message. TLS delivers bytes a record at a time.
 //  2. The limit grows with the round-trip time, and with recent delays. A false alarm thus raises
 //     the limit, up to the election timeout. The effect of a delay fades with time.
 //  3. If this process itself runs late, the limit starts anew. Suppose that it is paused. When it
-//     resumes, the limit has passed, and the data is in a socket that it has not read yet. A process
-//     that is short of CPU time is in the same position.
+//     resumes, the limit has passed, and the data is in a socket that it has not read yet. A
+//     process that is short of CPU time is in the same position.
 //
 // The result only decides when to try something else. Safety never depends on it.
 
 const (
-	// minScale is the election timeout below which the limits do not shrink. The pauses of a healthy
-	// process do not depend on its configuration.
+	// minScale is the election timeout below which the limits do not shrink. The pauses of a
+	// healthy process do not depend on its configuration.
 	minScale = time.Second
 	// delayFactor is the limit as a multiple of recent delays.
 	delayFactor = 3
-	// maxLateDivisor sets how late this process may run under rule 3, as a divisor of the election timeout.
+	// maxLateDivisor sets how late this process may run under rule 3, as a divisor of the election
+	// timeout.
 	maxLateDivisor = 50
 )
 
@@ -80,7 +81,8 @@ func PingInterval(election time.Duration) time.Duration {
 	return max(election, minScale) * pingIntervalPercent / 100
 }
 
-// PeerSilence watches a member that sends a ping every PingInterval. It is not safe for concurrent use.
+// PeerSilence watches a member that sends a ping every PingInterval. It is not safe for concurrent
+// use.
 type PeerSilence struct {
 	limit    silenceLimit
 	interval time.Duration
@@ -103,8 +105,9 @@ func NewPeerSilence(election time.Duration) *PeerSilence {
 // Heard records that something has arrived from the peer at the given time.
 func (p *PeerSilence) Heard(arrived time.Time) {
 	p.silent = time.Time{}
-	// Suppose that data arrives, and this process is paused before it is reported. A late check then starts
-	// the limit anew under rule 3. If the report moved that start back, the pause would count as silence.
+	// Suppose that data arrives, and this process is paused before it is reported. A late check
+	// then starts the limit anew under rule 3. If the report moved that start back, the pause would
+	// count as silence.
 	if arrived.Before(p.since) {
 		return
 	}
@@ -118,8 +121,8 @@ func (p *PeerSilence) Heard(arrived time.Time) {
 // Restart starts the limit anew. The time since data last arrived does not count as a delay.
 func (p *PeerSilence) Restart(now time.Time) { p.since = now }
 
-// Check reports whether the peer has just become silent. Unless the peer is silent or too distant, it
-// also returns when to check again. late is the time since this check was due.
+// Check reports whether the peer has just become silent. Unless the peer is silent or too distant,
+// it also returns when to check again. late is the time since this check was due.
 func (p *PeerSilence) Check(now time.Time, late, roundTrip time.Duration) (deadline time.Time, becameSilent bool) {
 	if !p.silent.IsZero() {
 		return time.Time{}, false
@@ -159,8 +162,8 @@ type SilenceDetector struct {
 	silent bool
 }
 
-// NewSilenceDetector returns a detector for a member that is not silent. Its limit is short, because a false alarm
-// costs only a read on each of the other members.
+// NewSilenceDetector returns a detector for a member that is not silent. Its limit is short,
+// because a false alarm costs only a read on each of the other members.
 func NewSilenceDetector(election time.Duration) *SilenceDetector {
 	scale := max(election, minScale)
 	minPause := scale / 100
@@ -202,8 +205,8 @@ func (d *SilenceDetector) Answered(now time.Time, elapsed, roundTrip time.Durati
 	d.limit.recordDelay(now, elapsed-roundTrip)
 }
 
-// Step returns the next action. The caller must call it when SilenceAction.Next has passed, and when a
-// request begins to wait while no step is due.
+// Step returns the next action. The caller must call it when SilenceAction.Next has passed, and
+// when a request begins to wait while no step is due.
 func (d *SilenceDetector) Step(now time.Time, in SilenceInput) SilenceAction {
 	a := d.step(now, in)
 	d.due = time.Time{}

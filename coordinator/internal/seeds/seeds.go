@@ -1,9 +1,9 @@
 // Package seeds asks the processes of a cluster what they know, and returns a [catalog.Round].
 //
-// That cannot use the client protocol, which only a running member serves. Every process with a data
-// directory serves this one, to other such processes and to admins, even if its store is empty or has
-// failed. A stream has a [Question] in its handshake, and carries one [catalog.Answer]. They follow
-// the rules of package wire, and unknown fields are ignored.
+// That cannot use the client protocol, which only a running member serves. Every process with a
+// data directory serves this one, to other such processes and to admins, even if its store is empty
+// or has failed. A stream has a [Question] in its handshake, and carries one [catalog.Answer]. They
+// follow the rules of package wire, and unknown fields are ignored.
 package seeds
 
 import (
@@ -32,10 +32,12 @@ const (
 	// MaxPromise limits Question.PromiseFor.
 	MaxPromise = catalog.PromiseElections * protocol.MaxElectionTimeout
 
-	// unlistedDelay is how much longer a round waits for the addresses that are only in a catalog than for
-	// the others. After a loss they never answer, and every round would last as long as a dial.
+	// unlistedDelay is how much longer a round waits for the addresses that are only in a catalog
+	// than for the others. After a loss they never answer, and every round would last as long as a
+	// dial.
 	unlistedDelay = time.Second
-	// maxAddresses limits the addresses that one round dials, and maxDials those that it dials at once.
+	// maxAddresses limits the addresses that one round dials, and maxDials those that it dials at
+	// once.
 	maxAddresses = 1024
 	maxDials     = 32
 	// maxQuestionBytes leaves room for the rest of a handshake.
@@ -47,9 +49,11 @@ const (
 type Question struct {
 	// From is the address of the sender. It is required with PromiseFor or Cluster.
 	From string `cbor:"1,keyasint,omitzero"`
-	// PromiseFor asks for a catalog.Promise if it is positive. It is the time within which the sender will decide.
+	// PromiseFor asks for a catalog.Promise if it is positive. It is the time within which the
+	// sender will decide.
 	PromiseFor time.Duration `cbor:"2,keyasint,omitzero"`
-	// Cluster is that of the sender if it has a quorum, so that a process of another cluster can warn of it.
+	// Cluster is that of the sender if it has a quorum, so that a process of another cluster can
+	// warn of it.
 	Cluster catalog.ClusterID `cbor:"3,keyasint,omitzero"`
 	// Order is set only by an operator.
 	Order *catalog.Order `cbor:"4,keyasint,omitzero"`
@@ -125,12 +129,13 @@ type Client struct {
 	Local func(Question) catalog.Answer
 	// OnLookup receives each result of resolving Seeds.
 	OnLookup func(catalog.Lookup)
-	// OnAnswer receives each answer as it arrives. If it returns an error, the address counts as silent.
+	// OnAnswer receives each answer as it arrives. If it returns an error, the address counts as
+	// silent.
 	OnAnswer func(*netstream.Stream, catalog.Answer) error
 }
 
-// Lookup resolves c.Seeds, and returns the errors of those that fail. For such a seed it also lists the
-// addresses that it last had, which are still worth asking.
+// Lookup resolves c.Seeds, and returns the errors of those that fail. For such a seed it also lists
+// the addresses that it last had, which are still worth asking.
 func (c Client) Lookup(ctx context.Context) (l catalog.Lookup, errs map[string]error) {
 	errs = map[string]error{}
 	var mu sync.Mutex
@@ -157,15 +162,17 @@ func (c Client) Lookup(ctx context.Context) (l catalog.Lookup, errs map[string]e
 	return l, errs
 }
 
-// Round sends q to the local node, to every address of c.Seeds, and to every address that an answer has in
-// its lookup or its catalog. It blocks until the listed addresses have answered or timed out.
+// Round sends q to the local node, to every address of c.Seeds, and to every address that an answer
+// has in its lookup or its catalog. It blocks until the listed addresses have answered or timed
+// out.
 func (c Client) Round(ctx context.Context, q Question) catalog.Round {
 	round := catalog.Round{Began: time.Now()}
 	round.Lookup, round.Errors = c.Lookup(ctx)
 	return c.askAll(ctx, round, q)
 }
 
-// Repeat is like Round, but uses the lookup of a round that has just ended. A name server may take many seconds.
+// Repeat is like Round, but uses the lookup of a round that has just ended. A name server may take
+// many seconds.
 func (c Client) Repeat(ctx context.Context, previous catalog.Round, q Question) catalog.Round {
 	return c.askAll(ctx, catalog.Round{Began: time.Now(), Lookup: previous.Lookup, Errors: map[string]error{}}, q)
 }
@@ -260,7 +267,8 @@ type worklist struct {
 	waiting, running []string
 }
 
-// add queues the addresses that are new. Any beyond maxAddresses is not asked, and so counts as silent.
+// add queues the addresses that are new. Any beyond maxAddresses is not asked, and so counts as
+// silent.
 func (w *worklist) add(addresses []string, listed bool) {
 	for _, address := range addresses {
 		wasListed, known := w.listed[address]

@@ -15,7 +15,8 @@ func TestMessages_Golden(t *testing.T) {
 	protocoltest.CheckGolden(t, "", testutil.Filled[Question](), testutil.Filled[catalog.Answer]())
 }
 
-// FuzzMessages passes whatever the decoders accept to the functions that act on it, which must not panic.
+// FuzzMessages passes whatever the decoders accept to the functions that act on it, which must not
+// panic.
 func FuzzMessages(f *testing.F) {
 	members := []catalog.Member{{ID: 1, Address: "a:1", Store: "a"}}
 	old := &catalog.Catalog{

@@ -51,7 +51,8 @@ func (e *Env) NamesOfSet(settings ...Setting) []string {
 	return names
 }
 
-// List returns the elements of a list that is separated by commas or line breaks. It omits empty ones.
+// List returns the elements of a list that is separated by commas or line breaks. It omits empty
+// ones.
 func (e *Env) List(s Setting) []string {
 	var list []string
 	for element := range strings.FieldsFuncSeq(e.String(s), func(r rune) bool { return r == ',' || r == '\n' }) {
@@ -106,8 +107,8 @@ func (e *Env) Bytes(s Setting) int {
 	return parseNonzero(e, s, "a size with KiB, MiB or GiB, or at least 65536 bytes", parseBytes)
 }
 
-// minPlainBytes is the smallest size that needs no unit. Whoever writes 512 means MiB, and a limit of
-// 512 bytes would fail every request.
+// minPlainBytes is the smallest size that needs no unit. Whoever writes 512 means MiB, and a limit
+// of 512 bytes would fail every request.
 const minPlainBytes = 64 << 10
 
 var byteUnits = map[string]int{

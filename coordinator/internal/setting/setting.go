@@ -92,8 +92,8 @@ type Checker struct {
 	Problems []error
 
 	name func(Setting) string // nil for fields
-	// unknown holds the settings whose intended value is not known, for example because it could not
-	// be parsed. Their fields are zero, and a problem with that zero would only mislead.
+	// unknown holds the settings whose intended value is not known, for example because it could
+	// not be parsed. Their fields are zero, and a problem with that zero would only mislead.
 	unknown map[Setting]bool
 }
 
@@ -125,7 +125,8 @@ func (c *Checker) Positive(s Setting, n int) {
 	}
 }
 
-// Rejectf is like Addf for a problem that leaves the value of s unknown. It never drops the problem.
+// Rejectf is like Addf for a problem that leaves the value of s unknown. It never drops the
+// problem.
 func (c *Checker) Rejectf(s Setting, format string, args ...any) {
 	c.add(format, args)
 	c.MarkUnknown(s)

@@ -13,7 +13,8 @@ import (
 var Certificates = []Setting{CACert, Cert, Key, MemberNames, ClientNames, AdminNames}
 
 // TLS returns transport.Insecure, or the three files with any name rules. It checks that the files
-// can be opened, and leaves their contents to package netstream. After any problem, the value of Cert is unknown.
+// can be opened, and leaves their contents to package netstream. After any problem, the value of
+// Cert is unknown.
 func (e *Env) TLS() transport.TLS {
 	insecure := e.Bool(Insecure)
 	set := e.NamesOfSet(Certificates...)
@@ -40,7 +41,8 @@ func (e *Env) TLS() transport.TLS {
 	return transport.TLS{CAFile: e.String(CACert), CertFile: e.String(Cert), KeyFile: e.String(Key), Mapper: mapper}
 }
 
-// base64Line matches part of any private key in base64. The shortest, for Ed25519, has 64 characters.
+// base64Line matches part of any private key in base64. The shortest, for Ed25519, has 64
+// characters.
 var base64Line = regexp.MustCompile(`[A-Za-z0-9+/]{60}`)
 
 // checkFile adds a problem unless s names a file that this process can read.

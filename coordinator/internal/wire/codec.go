@@ -62,8 +62,8 @@ func Send(s *netstream.Stream, message any) error {
 	return s.Send(frame)
 }
 
-// AppendResponse appends r to a frame. result, if not nil, is the encoding of a protocol.Result, and
-// takes the place of r.Result.
+// AppendResponse appends r to a frame. result, if not nil, is the encoding of a protocol.Result,
+// and takes the place of r.Result.
 func AppendResponse(frame *bytes.Buffer, r *Response, result cbor.RawMessage) error {
 	if result == nil {
 		return cbor.MarshalToBuffer(r, frame)

@@ -25,7 +25,8 @@
 //	`cbor:"1,keyasint,omitzero"`
 //
 // That includes the types of packages protocol, statemachine and catalog. Go names may change. A
-// key, its type and the meaning of its values may not, and the key of a removed field is not reused.
+// key, its type and the meaning of its values may not, and the key of a removed field is not
+// reused.
 //
 // # Compatibility
 //
@@ -49,8 +50,8 @@
 // A member never ignores part of a request. Suppose that a later version lets a revocation name a
 // condition, and a client sends one to an older member by mistake. If the member skipped the
 // unknown field, it would revoke a lease that the operator meant to keep. So it answers a request
-// with an unknown field or Op with [ErrUnsupported], and keeps the connection. If the request has no
-// ID, no answer is possible, and the member closes the connection instead.
+// with an unknown field or Op with [ErrUnsupported], and keeps the connection. If the request has
+// no ID, no answer is possible, and the member closes the connection instead.
 //
 // The reports of package gossip and the handshake of a Raft stream follow the rule for
 // Responses. Batches and the catalog are stored, and older members would drop a new field when they

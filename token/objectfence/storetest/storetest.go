@@ -386,8 +386,8 @@ func testNoTornReads(ctx context.Context, t reporter, store objectfence.Store) {
 			}
 			return nil
 		}
-		// The last read must begin after the writes. Otherwise a reader could get the first version,
-		// be delayed until the writer has finished, and return without reading any other.
+		// The last read must begin after the writes. Otherwise a reader could get the first
+		// version, be delayed until the writer has finished, and return without reading any other.
 		for last := false; !last; {
 			select {
 			case <-written:

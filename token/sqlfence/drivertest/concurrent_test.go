@@ -98,8 +98,8 @@ func TestDoConcurrent_DoesNotOvertakeSuccessor(t *testing.T) {
 	})
 }
 
-// The successor holds the fence, and needs a row of the old holder's outer transaction. If the inner
-// transaction waited for the fence, that would be a deadlock which the database cannot see.
+// The successor holds the fence, and needs a row of the old holder's outer transaction. If the
+// inner transaction waited for the fence, that would be a deadlock which the database cannot see.
 func TestDoConcurrent_NestedDoesNotWaitForSuccessor(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
 		f := newFixture(t, tgt, sqlfence.Config{MaxAttempts: 3})

@@ -117,8 +117,8 @@ func transactLists(
 func pruneLists(t *testing.T, g fencetest.Guard) {
 	const age = time.Millisecond
 	l := g.(lists)
-	// A registered fence is kept for another second, so backdate it. Do not run the UPDATE needlessly:
-	// on MySQL it would wait for the writes beside which the suite wants to prune.
+	// A registered fence is kept for another second, so backdate it. Do not run the UPDATE
+	// needlessly: on MySQL it would wait for the writes beside which the suite wants to prune.
 	if l.queryInt(t, `SELECT count(*) FROM palisade_fence WHERE registered <> 0`) > 0 {
 		l.exec(t, `UPDATE palisade_fence SET at = '2000-01-01' WHERE registered <> 0`)
 	}

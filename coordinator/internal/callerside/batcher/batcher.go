@@ -75,9 +75,9 @@ type Batcher struct {
 	session  statemachine.SessionID
 	next     statemachine.BatchNumber
 	inflight []*Inflight // sorted by number
-	// These are FIFO queues of pending commands, in the order in which batches take from them. releases
-	// has all but Acquire commands. wanted has the seq of each pending Acquire. Withdraw removes a seq
-	// from wanted immediately, and its command from its queue lazily.
+	// These are FIFO queues of pending commands, in the order in which batches take from them.
+	// releases has all but Acquire commands. wanted has the seq of each pending Acquire. Withdraw
+	// removes a seq from wanted immediately, and its command from its queue lazily.
 	releases  []statemachine.Command
 	priority  []statemachine.Command // see AddPriority
 	acquires  []statemachine.Command
@@ -107,8 +107,8 @@ func (b *Batcher) SetSession(id statemachine.SessionID) { b.session = id }
 
 // Add queues a command for the next batch.
 //
-// A CloseSession takes effect only after the releases that were queued with it. Suppose that batch 1
-// has releases and batch 2 has the CloseSession, and the group drops the end of batch 1. The
+// A CloseSession takes effect only after the releases that were queued with it. Suppose that batch
+// 1 has releases and batch 2 has the CloseSession, and the group drops the end of batch 1. The
 // CloseSession would abandon the remaining leases, which starts their lock-delays. So from then on
 // batches are sent one at a time, and a release that is added again goes before the CloseSession.
 func (b *Batcher) Add(c statemachine.Command) {
@@ -278,10 +278,10 @@ func (b *Batcher) HasRoom(now clock.Instant) bool {
 	return ok && now >= at
 }
 
-// Build creates the next batch from as many pending commands as fit and marks it
-// as sent at now. The batch may be empty, in which case it only renews the
-// session. wall is the time in Unix nanoseconds, for display only. Build adds Acquire commands until
-// they have acquireBytes, as protocol.CommandBytes counts. It discards those for which discard is true.
+// Build creates the next batch from as many pending commands as fit and marks it as sent at now.
+// The batch may be empty, in which case it only renews the session. wall is the time in Unix
+// nanoseconds, for display only. Build adds Acquire commands until they have acquireBytes, as
+// protocol.CommandBytes counts. It discards those for which discard is true.
 //
 // If the batch cannot be encoded, Build drops its commands and returns an error.
 func (b *Batcher) Build(now clock.Instant, wall int64, nonce statemachine.Nonce, acquireBytes int, discard func(statemachine.Seq) bool) (*Inflight, error) {
@@ -374,12 +374,12 @@ func (b *Batcher) HasRelease() bool { return slices.ContainsFunc(b.releases, IsR
 // virtual machine.
 var ErrNotSent = errors.New("applied batch was never sent by this process, which may be a clone and must be restarted")
 
-// CheckSent returns ErrNotSent if an applied batch has an unused number, or another nonce than was sent. It
-// must precede Settle and SettleThrough.
+// CheckSent returns ErrNotSent if an applied batch has an unused number, or another nonce than was
+// sent. It must precede Settle and SettleThrough.
 //
-// Suppose that clones A and B both send batch 5, each with a request under seq 9. The group grants A's
-// and ignores B's as a duplicate. If B went by the number alone, it would take the grant for its own.
-// One matching nonce suffices for all earlier batches; see statemachine.Batch.Nonces.
+// Suppose that clones A and B both send batch 5, each with a request under seq 9. The group grants
+// A's and ignores B's as a duplicate. If B went by the number alone, it would take the grant for
+// its own. One matching nonce suffices for all earlier batches; see statemachine.Batch.Nonces.
 func (b *Batcher) CheckSent(number statemachine.BatchNumber, nonce statemachine.Nonce) error {
 	if number >= b.next {
 		return fmt.Errorf("%w: batch %d, last sent %d", ErrNotSent, number, b.next-1)

@@ -402,7 +402,8 @@ func TestBuild_MaxBytes(t *testing.T) {
 	require.Less(t, MaxBytes+len(one), statemachine.MaxBatchBytes)
 }
 
-// protocol.CommandBytes is too low for large numbers. A full batch must fit in a frame nevertheless.
+// protocol.CommandBytes is too low for large numbers. A full batch must fit in a frame
+// nevertheless.
 func TestBuild_EstimateKeepsBatchWithinFrame(t *testing.T) {
 	const large = 1<<64 - 1
 	empty, err := statemachine.AppendBatch(nil, statemachine.Batch{})

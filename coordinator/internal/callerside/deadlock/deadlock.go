@@ -19,9 +19,9 @@
 //
 // # False claims
 //
-// A faulty client can list any lease. Suppose P holds a and waits for b, which Q is about to release.
-// X waits for a and claims to hold Q's lease. If P believed that, it would find a cycle and cancel its
-// request. The detector therefore identifies a lease by its ID together with its
+// A faulty client can list any lease. Suppose P holds a and waits for b, which Q is about to
+// release. X waits for a and claims to hold Q's lease. If P believed that, it would find a cycle
+// and cancel its request. The detector therefore identifies a lease by its ID together with its
 // [statemachine.Owner], which is the same in all groups and cannot be forged. The claim of X thus
 // names a lease of X. No group has that lease, so the claim leads to no queue.
 //
@@ -192,7 +192,8 @@ type worklist struct {
 }
 
 // add adds requests of the given process, except those that were added before. Like
-// statemachine.Machine.WaitQueues, it lets a tenant have no more requests than remain for the others.
+// statemachine.Machine.WaitQueues, it lets a tenant have no more requests than remain for the
+// others.
 func (l *worklist) add(process statemachine.Process, owner statemachine.Owner, refs ...statemachine.LeaseRef) {
 	process.Instance = ""
 	for _, ref := range refs {
@@ -247,7 +248,8 @@ func collect(owner statemachine.Owner, leases []statemachine.LeaseRef, read Read
 	return g
 }
 
-// addQueue records the result of a read for one key, and adds the requests that it leads to to work.
+// addQueue records the result of a read for one key, and adds the requests that it leads to to
+// work.
 func (g *graph) addQueue(group statemachine.GroupID, wq statemachine.WaitQueue, work *worklist) {
 	// A read lists only the holders that it names, so a later read can add holders to a
 	// known queue. Its waiters are in the graph already.

@@ -48,8 +48,8 @@ var clients = []client{
 
 func clientOf(caller string) client { return clients[1+strings.IndexByte("XY", caller[0])] }
 
-// sessionOrder returns the clients in the order in which they open their sessions in a group. A session
-// ID thus belongs to a different client in each group.
+// sessionOrder returns the clients in the order in which they open their sessions in a group. A
+// session ID thus belongs to a different client in each group.
 func sessionOrder(g statemachine.GroupID) []client {
 	first := int(g) % len(clients)
 	return slices.Concat(clients[first:], clients[:first])

@@ -66,8 +66,8 @@ type Conn struct {
 	// unanswered ends the connection. It is set from when a read is canceled until any read is
 	// answered, or a large state makes progress.
 	unanswered *time.Timer
-	// nextPageBy holds, for each group whose state is awaited or was large, the time by which its next
-	// page is expected. See ReceivingState.
+	// nextPageBy holds, for each group whose state is awaited or was large, the time by which its
+	// next page is expected. See ReceivingState.
 	nextPageBy map[statemachine.GroupID]time.Time
 }
 
@@ -173,9 +173,9 @@ func (c *Conn) Attach(group statemachine.GroupID) {
 // ReceivingState reports whether the member's responses may be late because of a session's state.
 // The member first copies the state and then sends its pages, and answers nothing else meanwhile.
 //
-// The member has half an election timeout for the first page, and a whole one for each further page.
-// The result also remains true for that long after the last of several pages, so that the responses
-// behind them can arrive.
+// The member has half an election timeout for the first page, and a whole one for each further
+// page. The result also remains true for that long after the last of several pages, so that the
+// responses behind them can arrive.
 func (c *Conn) ReceivingState() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -310,7 +310,8 @@ func (c *Conn) cancelRead(r wire.Request) {
 	defer c.mu.Unlock()
 	_, pending := c.reads[r.ID]
 	if pending && c.unanswered == nil && c.ctx.Err() == nil {
-		// A description of the cluster is shared, and so runs to its timeout even if it is canceled.
+		// A description of the cluster is shared, and so runs to its timeout even if it is
+		// canceled.
 		timeout := protocol.ResponseTimeout(c.Cluster.ElectionTimeout) + answerSlack
 		c.unanswered = time.AfterFunc(timeout, func() { c.fail(errNotAnswering) })
 	}

@@ -10,7 +10,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
 )
 
-// monitor holds the protocol.SilenceDetector of a connection. It uses no timer while no request waits.
+// monitor holds the protocol.SilenceDetector of a connection. It uses no timer while no request
+// waits.
 type monitor struct {
 	waiting  func() bool
 	onSilent func()
@@ -30,8 +31,8 @@ func (m *monitor) answered(elapsed, roundTrip time.Duration) {
 }
 
 // Monitor makes the connection ping its member while waiting reports true and nothing arrives, and
-// call onSilent if there is no answer; see protocol.SilenceDetector. Neither function may block. Monitor must
-// be called once, before Run, Wake and Silent.
+// call onSilent if there is no answer; see protocol.SilenceDetector. Neither function may block.
+// Monitor must be called once, before Run, Wake and Silent.
 func (c *Conn) Monitor(waiting func() bool, onSilent func()) {
 	c.monitor = &monitor{waiting: waiting, onSilent: onSilent, detector: protocol.NewSilenceDetector(c.Cluster.ElectionTimeout)}
 }

@@ -151,9 +151,9 @@ func (rt *Route) checkUntilPassed(ctx context.Context, id statemachine.NodeID, r
 	}
 }
 
-// useReplacement switches a ready route from an expiring connection to the one that has replaced it.
-// Otherwise the selector would take the member for failed, and at each rotation of certificates every
-// client's events and renewals would wait for a search.
+// useReplacement switches a ready route from an expiring connection to the one that has replaced
+// it. Otherwise the selector would take the member for failed, and at each rotation of certificates
+// every client's events and renewals would wait for a search.
 func (rt *Route) useReplacement() {
 	old, ok := rt.current.Load().Member.(*remote.Conn)
 	if !ok || !old.Expiring() || !rt.ready.Load() {

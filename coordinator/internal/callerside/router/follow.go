@@ -29,11 +29,11 @@ type otherCluster struct {
 //  2. One of the addresses now belongs to a second cluster.
 //  3. If the client followed that one, it would be granted keys that others hold in the first.
 //
-// So a client waits until its leases have ended, and the other cluster has answered with a quorum for
-// one TTL in which no route to its own was ready.
+// So a client waits until its leases have ended, and the other cluster has answered with a quorum
+// for one TTL in which no route to its own was ready.
 //
-// A member follows its host instead, so that the two never disagree; see catalog.Decider. Only one whose
-// replicas have stopped moves to a later generation by itself.
+// A member follows its host instead, so that the two never disagree; see catalog.Decider. Only one
+// whose replicas have stopped moves to a later generation by itself.
 func (r *Router) shouldFollow(ctx context.Context, conn *remote.Conn) bool {
 	recovered := conn.Cluster.Origin == r.cluster.Origin && conn.Cluster.Generation > r.cluster.Generation
 	if recovered && r.runningLocal() == nil {

@@ -11,7 +11,8 @@ import (
 	"github.com/palisade-go/palisade/internal/netstream"
 )
 
-// muteFirstStream makes node 1 accept its first stream and send empty frames on it, but never answer.
+// muteFirstStream makes node 1 accept its first stream and send empty frames on it, but never
+// answer.
 func (f *fixture) muteFirstStream() {
 	f.kill(1)
 	var muted atomic.Bool

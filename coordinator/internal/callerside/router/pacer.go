@@ -55,8 +55,8 @@ type Pacer struct {
 	timer   *time.Timer // runs while groups are waiting
 }
 
-// NewPacer returns a Pacer that starts pacing when limit groups have batches in flight, unless the load
-// is light.
+// NewPacer returns a Pacer that starts pacing when limit groups have batches in flight, unless the
+// load is light.
 func NewPacer(limit int) *Pacer { return &Pacer{limit: limit} }
 
 // PacedGroup is the state of one group in a Pacer.

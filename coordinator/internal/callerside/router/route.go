@@ -124,7 +124,8 @@ func (rt *Route) stable(id statemachine.NodeID) bool {
 	return slices.Contains(rt.placement().Stable, id)
 }
 
-// Hosted reports whether the cluster assigns this process a replica that is neither joining nor leaving.
+// Hosted reports whether the cluster assigns this process a replica that is neither joining nor
+// leaving.
 func (rt *Route) Hosted() bool { return rt.stable(rt.r.cfg.Process.Node) }
 
 // canUseLocal is like Hosted, but is false once the local replicas have stopped.
@@ -145,8 +146,8 @@ func (rt *Route) Accepting() error {
 		return nil
 	}
 	// Start a search. If that finds no member with free space, the route checks until one has some.
-	// Even a sole member needs that: a client learns that space was freed only from a response, and it
-	// sends no request while it rejects them all.
+	// Even a sole member needs that: a client learns that space was freed only from a response, and
+	// it sends no request while it rejects them all.
 	var searched bool
 	rt.input(func(s *selector, now time.Time) {
 		searched = s.rank == rankLowDisk
@@ -182,8 +183,8 @@ func (rt *Route) Propose(s session.Send) {
 	current.Propose(rt.Group, s.Data, s.Timeout, func() { rt.sink.Failed(s.Number, s.Attempt) })
 }
 
-// SetWaiting reports whether any request waits for a grant, and whether any proposal is in flight. It
-// must not be called concurrently with Propose.
+// SetWaiting reports whether any request waits for a grant, and whether any proposal is in flight.
+// It must not be called concurrently with Propose.
 func (rt *Route) SetWaiting(requests, proposals bool) {
 	if requests {
 		rt.input(func(s *selector, _ time.Time) { s.demand = demandCall })

@@ -10,22 +10,25 @@
 //
 // A check is a linearizable read. It succeeds only on a member that reaches a leader with a quorum
 // and that keeps up with the log. A search checks members until one passes. It is needed when a
-// request fails or is late, and when the member disconnects, loses the leader, gives up its replica or
-// runs low on disk space. A frozen member breaks no connection, so the process pings a quiet member
-// while a call waits for it; see protocol.SilenceDetector. One that is only slow answers the ping.
+// request fails or is late, and when the member disconnects, loses the leader, gives up its replica
+// or runs low on disk space. A frozen member breaks no connection, so the process pings a quiet
+// member while a call waits for it; see protocol.SilenceDetector. One that is only slow answers the
+// ping.
 //
-// A search must do no more than is needed, because a TLS handshake costs as much as dozens of renewals:
+// A search must do no more than is needed, because a TLS handshake costs as much as dozens of
+// renewals:
 //
 //  1. The leader of 4,000 clients crashes, or just answers late.
 //  2. Every client dials both other members.
-//  3. The handshakes take all CPU time. They time out and are repeated, and no renewal gets through.
+//  3. The handshakes take all CPU time. They time out and are repeated, and no renewal gets
+//     through.
 //
 // So a search checks the current member, then the connected ones, and then dials one at a time. A
 // holder dials its second connection, the standby, in advance. The pace follows from what waits.
-// For a call, a search dials every half election timeout. For a renewal, each
-// wait may take up to a third of the time that the leases can spare. If nothing waits, the search
-// is deferred until something does, or for a random time. The switches of idle holders are thus spread like
-// their renewals. Members are few, and always hurry.
+// For a call, a search dials every half election timeout. For a renewal, each wait may take up to a
+// third of the time that the leases can spare. If nothing waits, the search is deferred until
+// something does, or for a random time. The switches of idle holders are thus spread like their
+// renewals. Members are few, and always hurry.
 //
 // These rules are in the pure type selector, and driver.go performs its actions.
 //
@@ -157,8 +160,9 @@ const (
 	// The same after a dial for which isOverload is true.
 	minOverloadDelay = 4 * time.Second
 	maxOverloadDelay = 32 * time.Second
-	// fullMemory is how long a process avoids a member that was at its limit of connections. The limit
-	// depends on the tenant in the client's certificate, so each refusal costs a whole TLS handshake.
+	// fullMemory is how long a process avoids a member that was at its limit of connections. The
+	// limit depends on the tenant in the client's certificate, so each refusal costs a whole TLS
+	// handshake.
 	fullMemory = 5 * time.Minute
 	// retriesPerElection sets the pause between the attempts of a read or check.
 	retriesPerElection = 10
@@ -227,7 +231,8 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 		}
 	}
 	for id, address := range cluster.Members {
-		// A member that has moved must not wait for a dial of its old address, which may take seconds.
+		// A member that has moved must not wait for a dial of its old address, which may take
+		// seconds.
 		if m := r.members[id]; m != nil && (m.conn != nil || m.address == address) {
 			m.address = address
 		} else if id != r.cfg.Process.Node {
@@ -292,8 +297,8 @@ func (r *Router) Start() {
 	r.wg.Go(r.followHost)
 }
 
-// Next blocks until the process reaches a cluster that replaces its own; see shouldFollow. It returns a
-// started Router that is connected to that cluster, or nil if ctx is done first. The two
+// Next blocks until the process reaches a cluster that replaces its own; see shouldFollow. It
+// returns a started Router that is connected to that cluster, or nil if ctx is done first. The two
 // Routers share only the local host, and the caller must close both.
 //
 // On a member, Next also returns when a group has lost entries that the process has seen. The
@@ -355,11 +360,12 @@ func (r *Router) Connections() uint64 { return r.connections.Load() }
 // rejected it. Fewer rejections may just be stale DNS records. Peers has the details.
 var ErrRejected = errors.New("no seed accepted this client")
 
-// Denied returns an error that wraps catalog.ErrPermissionDenied if this client has no connection, and a
-// member has said in the last round of dials to the seeds that its tenant is denied. Otherwise it returns nil.
+// Denied returns an error that wraps catalog.ErrPermissionDenied if this client has no connection,
+// and a member has said in the last round of dials to the seeds that its tenant is denied.
+// Otherwise it returns nil.
 //
-// One member's answer is not enough, because members reload their policy files at different times. The
-// Router keeps dialing as in any outage, so the client continues once a member accepts it.
+// One member's answer is not enough, because members reload their policy files at different times.
+// The Router keeps dialing as in any outage, so the client continues once a member accepts it.
 func (r *Router) Denied() error {
 	if denial := r.denial.Load(); denial != nil {
 		return denial
@@ -474,8 +480,8 @@ func (r *Router) Peers() (peers []protocol.Peer) {
 	return peers
 }
 
-// FoundDown reports whether the last attempt to make a first connection has shown that the cluster is
-// down: at a majority of the addresses, no process listens, or one reports an outage. A rejected
+// FoundDown reports whether the last attempt to make a first connection has shown that the cluster
+// is down: at a majority of the addresses, no process listens, or one reports an outage. A rejected
 // handshake outweighs those, because new members with this client's wrong CA report an outage too.
 func (r *Router) FoundDown() bool {
 	r.mu.Lock()
@@ -599,10 +605,10 @@ func (m *member) recordFailedDial(start time.Time) (lasting bool) {
 // logFailure logs that address could not be reached. previous is the error of the attempt before,
 // or nil.
 //
-// The first failure in a series is routine, because members restart, and is logged at level Info.
-// A warning follows if lasting is true, and for the first failure that is a rejection, a denial or
-// ErrClusterChanged. On a member logFailure logs nothing, because the host already logs the state of
-// its peers.
+// The first failure in a series is routine, because members restart, and is logged at level Info. A
+// warning follows if lasting is true, and for the first failure that is a rejection, a denial or
+// ErrClusterChanged. On a member logFailure logs nothing, because the host already logs the state
+// of its peers.
 func (r *Router) logFailure(address string, previous, err error, lasting bool) {
 	if r.cfg.Local != nil || r.ctx.Err() != nil {
 		return
@@ -737,8 +743,8 @@ func (r *Router) discover() {
 	}
 }
 
-// seedDelay returns usual, or the next delay of overloaded if the last round of dials has failed because
-// of a seed that is overloaded.
+// seedDelay returns usual, or the next delay of overloaded if the last round of dials has failed
+// because of a seed that is overloaded.
 func (r *Router) seedDelay(usual time.Duration, overloaded *wait.Backoff) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -839,8 +845,9 @@ func (r *Router) dialSeeds(done func() bool) {
 	r.changed.Broadcast()
 }
 
-// needsNoDial reports whether address is that of a member that is connected, or is being dialed and may
-// just be slow. A seed's address is not enough, because a load balancer may lead to another member next time.
+// needsNoDial reports whether address is that of a member that is connected, or is being dialed and
+// may just be slow. A seed's address is not enough, because a load balancer may lead to another
+// member next time.
 func (r *Router) needsNoDial(address string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

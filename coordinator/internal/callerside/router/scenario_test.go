@@ -12,8 +12,9 @@ import (
 	sm "github.com/palisade-go/palisade/statemachine"
 )
 
-// TestScenarios runs the files in testdata, and prints the selector's actions and changes of state. The
-// election timeout is 1s and the jitter 0.5. The group has nodes 1 to 3, and the route begins at node 1.
+// TestScenarios runs the files in testdata, and prints the selector's actions and changes of state.
+// The election timeout is 1s and the jitter 0.5. The group has nodes 1 to 3, and the route begins
+// at node 1.
 //
 //	start [member] [unchecked] [round-trip=D]   a new route at time 0; node 1 has passed, unless unchecked
 //	node ID [connected] [silent] [unreachable] [full]

@@ -82,7 +82,8 @@ type actions struct {
 }
 
 // A selector chooses the member of one route; see the package documentation. It performs no I/O and
-// reads no clock. The driver reports inputs, and then calls step. It is not safe for concurrent use.
+// reads no clock. The driver reports inputs, and then calls step. It is not safe for concurrent
+// use.
 type selector struct {
 	election time.Duration // the operator's statement of how long a healthy member can take to respond
 	jitter   float64       // in [0, 1); random, but the same for all routes of a process
@@ -189,8 +190,8 @@ func (s *selector) suspect(now time.Time) {
 // propose reports an attempt of the session, and returns whether to send it.
 //
 // A client does not repeat a renewal while its leases can wait. Otherwise a member that is a second
-// late would get a copy and a check from each client in every second, which is eight times the usual load.
-// The same applies to calls while the group is busy.
+// late would get a copy and a check from each client in every second, which is eight times the
+// usual load. The same applies to calls while the group is busy.
 func (s *selector) propose(now time.Time, send session.Send) bool {
 	s.validUntil = time.Time{}
 	if send.Validity > 0 {
@@ -227,9 +228,9 @@ func (s *selector) confirmed(now time.Time) {
 	s.promptUntil = time.Time{}
 }
 
-// keepStandby dials a second member in advance. Without it, all clients of a member that exits would
-// dial within one renewal interval. It follows only a prompt renewal, so the dials slow down as soon as
-// they begin to overload the members.
+// keepStandby dials a second member in advance. Without it, all clients of a member that exits
+// would dial within one renewal interval. It follows only a prompt renewal, so the dials slow down
+// as soon as they begin to overload the members.
 func (s *selector) keepStandby() {
 	hasTurn := s.renewals%renewalsPerStandby == int(s.jitter*renewalsPerStandby)
 	s.renewals++
@@ -258,11 +259,13 @@ func (s *selector) reconsider(time.Time) { s.returnDelay = 0 }
 
 // passed reports that a member has passed its check.
 //
-// The search then waits for a better member for as long again as this check took. After an election, or
-// under load, any member can be somewhat later than another, and each switch adds copies of the batches.
+// The search then waits for a better member for as long again as this check took. After an
+// election, or under load, any member can be somewhat later than another, and each switch adds
+// copies of the batches.
 //
-// If a proposal was late and even the first member to pass is slow, the whole group is busy. Hundreds of
-// clients would then keep searching, switching and returning, which is more work than their calls.
+// If a proposal was late and even the first member to pass is slow, the whole group is busy.
+// Hundreds of clients would then keep searching, switching and returning, which is more work than
+// their calls.
 func (s *selector) passed(now time.Time, id statemachine.NodeID, r rank) {
 	started, ok := s.checks.started[id]
 	if !ok {
@@ -345,7 +348,8 @@ func (s *selector) stepFaults(now time.Time) {
 		return
 	}
 	s.enter(now, stateSearching)
-	// A check of the standby would double the work of all these clients, and a late renewal causes one anyway.
+	// A check of the standby would double the work of all these clients, and a late renewal causes
+	// one anyway.
 	if i := s.standby(); i >= 0 && s.cost(current) == costUnlikely && !s.callWaits() && !s.view.isMember {
 		s.checks.best = s.view.candidates[i].id
 		s.checks.bestRank = rankStable
@@ -404,7 +408,8 @@ func (s *selector) preferred() statemachine.NodeID {
 }
 
 // stepReturning gives up if the preferred member takes returnMargin longer than the current one. A
-// fixed limit would not do: on a wide network every check exceeds it, and the route would never return.
+// fixed limit would not do: on a wide network every check exceeds it, and the route would never
+// return.
 func (s *selector) stepReturning(now time.Time) {
 	current := s.view.current.id
 	switch {
@@ -447,10 +452,11 @@ func (s *selector) stepSearching(now time.Time) {
 
 // mayEnd reports whether the search may end with the best member so far.
 //
-// A member that is sending a session's state is kept in any case. Suppose that a process with 60,000
-// leases attaches to member A over a slow link. The state takes seconds, and the answer to the check waits behind it, so
-// B passes first. If the route switched, B would send the state too, and would lose to C for the same
-// reason. Every member would keep copying the session, and no renewal would be confirmed in time.
+// A member that is sending a session's state is kept in any case. Suppose that a process with
+// 60,000 leases attaches to member A over a slow link. The state takes seconds, and the answer to
+// the check waits behind it, so B passes first. If the route switched, B would send the state too,
+// and would lose to C for the same reason. Every member would keep copying the session, and no
+// renewal would be confirmed in time.
 func (s *selector) mayEnd(now time.Time) bool {
 	current := s.view.current
 	switch {
@@ -492,8 +498,8 @@ func (s *selector) cost(c candidate) cost {
 	return costDial
 }
 
-// mayCheck reports whether the checks in progress have had their time, so that one of the given cost
-// may start.
+// mayCheck reports whether the checks in progress have had their time, so that one of the given
+// cost may start.
 func (s *selector) mayCheck(now time.Time, next cost) bool {
 	for _, c := range s.view.candidates {
 		started := s.checks.started[c.id]
@@ -504,8 +510,8 @@ func (s *selector) mayCheck(now time.Time, next cost) bool {
 	return true
 }
 
-// patience returns how long the check of c delays one of the given cost. It includes the round trips.
-// Otherwise each distant client would dial all members of a healthy group.
+// patience returns how long the check of c delays one of the given cost. It includes the round
+// trips. Otherwise each distant client would dial all members of a healthy group.
 func (s *selector) patience(c candidate, next cost) time.Duration {
 	// The estimate comes from one handshake, and a pause during that must not delay every failover.
 	roundTrip := min(s.view.roundTrip, s.election/2)

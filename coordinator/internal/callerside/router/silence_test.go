@@ -9,7 +9,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 )
 
-// switchLimit is the time within which a route leaves a silent member at no distance, if that needs a dial.
+// switchLimit is the time within which a route leaves a silent member at no distance, if that needs
+// a dial.
 const switchLimit = election * 3 / 20
 
 func (f *fixture) propose() { f.route().Propose(session.Send{Timeout: election}) }

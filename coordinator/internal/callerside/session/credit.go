@@ -12,20 +12,23 @@ import (
 const (
 	// freeBytes is the size of the acquires that a session may have in flight without credit.
 	freeBytes = 16 << 10
-	// linkDivisor sets how long a request for credit should spend on the link, as a divisor of Config.Attempt.
+	// linkDivisor sets how long a request for credit should spend on the link, as a divisor of
+	// Config.Attempt.
 	linkDivisor = 3
 
 	// waitAttempts is how long a session waits for credit, as a multiple of Config.Attempt. It then
-	// sends one acquire anyway. A member whose replica has stalled gives no credit, and a session without
-	// leases would otherwise have no proposal whose timeout makes the router leave that member.
+	// sends one acquire anyway. A member whose replica has stalled gives no credit, and a session
+	// without leases would otherwise have no proposal whose timeout makes the router leave that
+	// member.
 	waitAttempts = 4
 	// busyAttempts is how long a member counts as busy after a sign of that, in the same unit.
 	busyAttempts = 4
-	// shedCommits is the time that a request must have left to be worth sending to a busy member, in
-	// commits. The next one may be slower than the last.
+	// shedCommits is the time that a request must have left to be worth sending to a busy member,
+	// in commits. The next one may be slower than the last.
 	shedCommits = 1.5
-	// followedCommits replaces it if other groups follow, which may be slower and have a backlog too. It
-	// then applies to all requests. Otherwise those that may wait longer would always be ahead.
+	// followedCommits replaces it if other groups follow, which may be slower and have a backlog
+	// too. It then applies to all requests. Otherwise those that may wait longer would always be
+	// ahead.
 	followedCommits = 10
 
 	never clock.Instant = math.MaxInt64
@@ -66,9 +69,9 @@ func (s *Session) creditDeadline() clock.Instant {
 // Limited reports whether new requests have to wait for credit.
 func (s *Session) Limited() bool { return s.flow.limited }
 
-// BacklogSource returns the group that has granted the first part of the oldest call for several groups
-// that is still unsent here. It returns 0 if there is none, or if this group does not respond, because its
-// outage must not hold up another.
+// BacklogSource returns the group that has granted the first part of the oldest call for several
+// groups that is still unsent here. It returns 0 if there is none, or if this group does not
+// respond, because its outage must not hold up another.
 func (s *Session) BacklogSource(now clock.Instant) statemachine.GroupID {
 	r := s.bySeq[s.batcher.OldestPriority()]
 	if r == nil || r.phase != requested || now > s.settledAt.Add(protocol.ResponseTimeout(s.cfg.Attempt)) {
@@ -79,10 +82,10 @@ func (s *Session) BacklogSource(now clock.Instant) statemachine.GroupID {
 
 // Credit handles the answer to a RequestCredit.
 //
-// The member cannot see a queue on the way to it. Suppose that it is idle and allows a megabyte, which takes
-// the client's link ten seconds. The renewals would wait behind that. So does the next request for credit,
-// however. The session therefore uses at most twice as much as the last time, and less if the request has
-// spent long on the link.
+// The member cannot see a queue on the way to it. Suppose that it is idle and allows a megabyte,
+// which takes the client's link ten seconds. The renewals would wait behind that. So does the next
+// request for credit, however. The session therefore uses at most twice as much as the last time,
+// and less if the request has spent long on the link.
 func (s *Session) Credit(c protocol.Credit, now clock.Instant) {
 	if s.flow.askedAt == never {
 		return // a second answer, from a member that the process has left
@@ -108,8 +111,9 @@ func (s *Session) onAcquireDropped(now clock.Instant) {
 	s.flow.busyUntil = now.Add(busyAttempts * s.cfg.Attempt)
 }
 
-// updateFlow requests credit if acquires wait for it. If none do, it discards the rest of the credit,
-// which was meant for the present load. Unless the member is busy, it then also lifts the limit.
+// updateFlow requests credit if acquires wait for it. If none do, it discards the rest of the
+// credit, which was meant for the present load. Unless the member is busy, it then also lifts the
+// limit.
 func (s *Session) updateFlow(now clock.Instant) {
 	f := &s.flow
 	switch {
@@ -130,13 +134,14 @@ func (s *Session) updateFlow(now clock.Instant) {
 	}
 }
 
-// shed forgets an unsent request if the session is limited and its caller would give up before the grant,
-// and reports whether it did. That caller then reaches its deadline and calls Cancel as usual. A request
-// is kept for at least half of its time, so that one with a short timeout has a chance too.
+// shed forgets an unsent request if the session is limited and its caller would give up before the
+// grant, and reports whether it did. That caller then reaches its deadline and calls Cancel as
+// usual. A request is kept for at least half of its time, so that one with a short timeout has a
+// chance too.
 //
 // Suppose that requests arrive faster than they are sent, and that each caller waits for 5 seconds.
-// Soon the oldest request is always almost 5 seconds old. If that one were sent, its caller would give
-// up during the commit. The group would be fully loaded, and no call would succeed.
+// Soon the oldest request is always almost 5 seconds old. If that one were sent, its caller would
+// give up during the commit. The group would be fully loaded, and no call would succeed.
 func (s *Session) shed(seq statemachine.Seq, now clock.Instant) bool {
 	if !s.flow.limited {
 		return false

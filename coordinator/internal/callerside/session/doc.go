@@ -74,10 +74,10 @@
 // # Overload
 //
 // A session does not judge the load, because it cannot tell a queue from a slow disk or a stalled
-// link. It sends what it has until a member drops one of its acquires for lack of room, or a few hundred
-// are in flight. From then on it is limited: it asks for credit, and sends only as many acquires as that
-// covers. The limit ends once no acquire waits and the member has not been busy for a few seconds, or has
-// given credit at once. Renewals and releases never need credit.
+// link. It sends what it has until a member drops one of its acquires for lack of room, or a few
+// hundred are in flight. From then on it is limited: it asks for credit, and sends only as many
+// acquires as that covers. The limit ends once no acquire waits and the member has not been busy
+// for a few seconds, or has given credit at once. Renewals and releases never need credit.
 //
 // # Stalled sessions
 //
@@ -85,8 +85,8 @@
 // or max hold. It then creates new batches only for Release, Cancel and CloseSession. Suppose that
 // a process's replica still forwards proposals, but has stopped applying entries. The process sees
 // no renewal confirmed, and considers its leases lost. The group still applies its batches,
-// however, so each new one would keep those keys locked. The one empty batch that follows a large one is
-// also allowed.
+// however, so each new one would keep those keys locked. The one empty batch that follows a large
+// one is also allowed.
 //
 // # Local handoff
 //

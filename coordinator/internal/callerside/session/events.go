@@ -153,8 +153,8 @@ func (s *Session) onApplied(e statemachine.Applied, now clock.Instant) *batcher.
 	return batch
 }
 
-// checkSent reports whether the applied batches up to the given one are this Session's own. If not, it
-// stops the Session.
+// checkSent reports whether the applied batches up to the given one are this Session's own. If not,
+// it stops the Session.
 func (s *Session) checkSent(number statemachine.BatchNumber, nonce statemachine.Nonce) bool {
 	if err := s.batcher.CheckSent(number, nonce); err != nil {
 		s.cloned = true
@@ -410,8 +410,8 @@ type nextWaiter struct {
 func (s *Session) trackNextWaiter(e statemachine.Queued) {
 	r := s.bySeq[e.Lease.Seq]
 	ahead := s.bySeq[e.Predecessor]
-	// The group names no predecessor that has a delay, but it may have queued r before it marked ahead;
-	// see PrepareDetach.
+	// The group names no predecessor that has a delay, but it may have queued r before it marked
+	// ahead; see PrepareDetach.
 	if r == nil || r.phase != queued || ahead == nil || ahead.hasDelay {
 		return
 	}

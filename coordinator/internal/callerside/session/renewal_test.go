@@ -16,8 +16,9 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// A member delays, loses, reorders and truncates batches, withholds credit, and replaces events with state
-// copies. The test takes all times from the effects of the session, so the rules also bind any later mechanism:
+// A member delays, loses, reorders and truncates batches, withholds credit, and replaces events
+// with state copies. The test takes all times from the effects of the session, so the rules also
+// bind any later mechanism:
 //
 //   - G3: validity counts from the time at which the last applied batch first left the session.
 //   - G5: while it holds a lease, the session sends something in every quarter of the TTL.

@@ -96,12 +96,12 @@ type Request struct {
 
 	// Began is when the call began, and Deadline when its caller gives up, or 0 if unknown.
 	Began, Deadline clock.Instant
-	// Followed is set for the first part of a call for keys in several groups. It must be granted early
-	// enough for the later parts to follow.
+	// Followed is set for the first part of a call for keys in several groups. It must be granted
+	// early enough for the later parts to follow.
 	Followed bool
-	// FirstGroup is set for those later parts, to the group of the first. That has had its turn, and its
-	// commit is wasted if the caller gives up now. So a later part passes the other requests, and needs no
-	// credit unless the member has just dropped an acquire.
+	// FirstGroup is set for those later parts, to the group of the first. That has had its turn,
+	// and its commit is wasted if the caller gives up now. So a later part passes the other
+	// requests, and needs no credit unless the member has just dropped an acquire.
 	FirstGroup statemachine.GroupID
 }
 

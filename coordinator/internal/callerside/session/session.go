@@ -121,11 +121,12 @@ func (s *Session) Release(ref Ref, now clock.Instant) { s.end(ref, release, now)
 // Abandon is like Release, but the lock-delay applies.
 func (s *Session) Abandon(ref Ref, now clock.Instant) { s.end(ref, abandon, now) }
 
-// PrepareDetach must precede a statemachine.Detach of a lease. It turns off local handoff for the lease.
+// PrepareDetach must precede a statemachine.Detach of a lease. It turns off local handoff for the
+// lease.
 //
-// Suppose that the group marks the lease, but the response is lost. The holder releases the lease, and a
-// local waiter receives the key at once. If the lease expires before that release commits, it becomes
-// a detached lock, although the key has had a later holder.
+// Suppose that the group marks the lease, but the response is lost. The holder releases the lease,
+// and a local waiter receives the key at once. If the lease expires before that release commits, it
+// becomes a detached lock, although the key has had a later holder.
 func (s *Session) PrepareDetach(ref Ref) {
 	if r := s.byRef[ref]; r != nil && r.phase == held {
 		r.hasDelay = true
@@ -140,8 +141,9 @@ func (s *Session) Detach(ref Ref, now clock.Instant) bool {
 	r := s.byRef[ref]
 	wasHeld := r != nil && r.phase == held
 	if wasHeld {
-		// startRelease ends a lease that came by handoff with Cancel, in case the group still has it
-		// queued. That would remove the mark. The group marks only granted leases, so r is not queued.
+		// startRelease ends a lease that came by handoff with Cancel, in case the group still has
+		// it queued. That would remove the mark. The group marks only granted leases, so r is not
+		// queued.
 		r.handoff = false
 	}
 	s.Abandon(ref, now)
@@ -298,10 +300,11 @@ func (s *Session) Inflight(number statemachine.BatchNumber) (f *batcher.Inflight
 	return nil, false
 }
 
-// Resend resends all inflight batches. The driver calls it when the leader changes or it switches to another member.
+// Resend resends all inflight batches. The driver calls it when the leader changes or it switches
+// to another member.
 //
-// It adds no renewal. Any that has become due is in flight already, and thousands of holders see the
-// same change at the same time.
+// It adds no renewal. Any that has become due is in flight already, and thousands of holders see
+// the same change at the same time.
 func (s *Session) Resend(now clock.Instant) {
 	s.expire(now)
 	s.batcher.ForgetRoundTrip()
@@ -385,9 +388,9 @@ func (s *Session) renewalDelay(now clock.Instant) time.Duration {
 // The session cannot tell a lost batch from a slow commit. Suppose that a sync takes longer than an
 // attempt. If every batch were sent again, the leader would write the copies too, the next commit
 // would take longer still, and more copies would follow. So a large batch is not sent again. The
-// session resends its newest batch, or a new empty one if that is large too. That takes the same path, and so
-// is applied after f if f was only slow. If f was lost, it overtakes f, whose commands are then
-// resubmitted. In both cases it renews the session as soon as a copy of f would have.
+// session resends its newest batch, or a new empty one if that is large too. That takes the same
+// path, and so is applied after f if f was only slow. If f was lost, it overtakes f, whose commands
+// are then resubmitted. In both cases it renews the session as soon as a copy of f would have.
 func (s *Session) retry(f *batcher.Inflight, now clock.Instant) {
 	if !f.Large() {
 		s.attempt(f, now, f.Attempt > 0) // an OpenSession that onDeleted scheduled has had no attempt
@@ -453,8 +456,8 @@ func (s *Session) expire(now clock.Instant) {
 }
 
 // needsBatch reports whether a new batch should be sent now: a renewal is due, a pending command
-// may be sent, or a round trip waits for a batch that has not been built. A stalled session sends one
-// only to end requests.
+// may be sent, or a round trip waits for a batch that has not been built. A stalled session sends
+// one only to end requests.
 func (s *Session) needsBatch(now clock.Instant) bool {
 	if s.stalled(now) {
 		return s.batcher.HasRelease()

@@ -1,6 +1,6 @@
-// Package admission decides which processes a node may exchange Raft messages with, and whose catalog
-// and rejections it believes. It performs no I/O and reads no clock. Package gossip collects the facts,
-// and carries out the decisions.
+// Package admission decides which processes a node may exchange Raft messages with, and whose
+// catalog and rejections it believes. It performs no I/O and reads no clock. Package gossip
+// collects the facts, and carries out the decisions.
 //
 // Raft is safe only if nodes remember their votes and logs. A member that restarts
 // with an empty store, or with an old copy, could help a minority elect a
@@ -8,11 +8,11 @@
 // the catalog admits the peer's store and no later start of that store is on
 // record.
 //
-// A start is one run of a process from a store; see datadir.Start. It consists of the
-// incarnation, which is the store's count of its starts, and a random boot ID. Each node
-// records the latest start of every peer. A start that does not descend from the recorded one
-// reveals an old copy of the store. A start that does may be a restart, or a copy of a member
-// that still runs, so it is refused while the node has a stream to the recorded one; see [View.CheckStart].
+// A start is one run of a process from a store; see datadir.Start. It consists of the incarnation,
+// which is the store's count of its starts, and a random boot ID. Each node records the latest
+// start of every peer. A start that does not descend from the recorded one reveals an old copy of
+// the store. A start that does may be a restart, or a copy of a member that still runs, so it is
+// refused while the node has a stream to the recorded one; see [View.CheckStart].
 //
 // # Invariants
 //
@@ -22,7 +22,8 @@
 //     the catalog may be outdated.
 //  4. A start is not recorded while the node has a working stream to the recorded process.
 //  5. A node stops for only three causes: an admitted process rejects it; it finds another process
-//     with its own store; or it has just started, and meets a member with a quorum and another history.
+//     with its own store; or it has just started, and meets a member with a quorum and another
+//     history.
 //
 // # Limitations
 //

@@ -33,7 +33,8 @@ func (in Introduction) Start() datadir.Start {
 	return datadir.Start{Incarnation: in.Incarnation, BootID: in.BootID}
 }
 
-// includes reports whether s is the start of the process, or one of the earlier starts that it lists.
+// includes reports whether s is the start of the process, or one of the earlier starts that it
+// lists.
 func (in Introduction) includes(s datadir.Start) bool {
 	if s.Incarnation >= in.Incarnation {
 		return s == in.Start()
@@ -59,7 +60,8 @@ type Record struct {
 type Candidate struct {
 	Node catalog.NodeID
 	Introduction
-	// Expected is set if the seeds lead to the address that the process advertises, or the catalog has it for Node.
+	// Expected is set if the seeds lead to the address that the process advertises, or the catalog
+	// has it for Node.
 	Expected bool
 	// Records holds the starts that the process has on record. It is nil if they were not sent.
 	Records []Record
@@ -75,7 +77,8 @@ func (c Candidate) contradicts(in Introduction) bool {
 type View struct {
 	State datadir.State
 	Self  Introduction
-	// Reports holds the report of this node, and those of the peers that respond as nodes of its cluster.
+	// Reports holds the report of this node, and those of the peers that respond as nodes of its
+	// cluster.
 	Reports catalog.Reports
 	Peers   map[catalog.NodeID]Peer
 }
@@ -84,9 +87,11 @@ type View struct {
 type Peer struct {
 	// Address is where the peer last responded.
 	Address string
-	// Admitted is the last admitted process of the peer that has accepted a request of this node, if any has.
+	// Admitted is the last admitted process of the peer that has accepted a request of this node,
+	// if any has.
 	Admitted Introduction
-	// Duplicate is a start that this node has refused, if the peer has responded to a request made since.
+	// Duplicate is a start that this node has refused, if the peer has responded to a request made
+	// since.
 	Duplicate datadir.Start
 }
 
@@ -94,25 +99,28 @@ type Peer struct {
 type Decision struct {
 	// Rejected is nil if the start is to be recorded.
 	Rejected *netstream.RejectedError
-	// Probe asks for an exchange with the recorded process. If that responds, the start becomes its Peer.Duplicate.
+	// Probe asks for an exchange with the recorded process. If that responds, the start becomes its
+	// Peer.Duplicate.
 	Probe bool
 }
 
-// IsNewStart reports whether c runs from an admitted store, and its start is not on record. Only such a start
-// needs [View.CheckStart]. A store that the catalog does not admit may still exchange reports.
+// IsNewStart reports whether c runs from an admitted store, and its start is not on record. Only
+// such a start needs [View.CheckStart]. A store that the catalog does not admit may still exchange
+// reports.
 func IsNewStart(s datadir.State, c Candidate) bool {
 	return s.Peers[c.Store] != c.Start() && s.Catalog.Admits(c.Node, c.Store)
 }
 
-// CheckStart decides whether the new start of c may replace the one that is on record for its store.
+// CheckStart decides whether the new start of c may replace the one that is on record for its
+// store.
 //
 // A copy of a running member's store starts with the next incarnation, just as the member would
 // after a restart. Suppose that this node recorded it. The member would then have an old start, and
 // would give up its store. So c is rejected while this node has a stream to the recorded start.
 //
-// But a power loss leaves the stream open for some seconds, so c may be that restart. It is therefore
-// told to try again, and this node starts an exchange. Only an answer to that proves that two
-// processes run.
+// But a power loss leaves the stream open for some seconds, so c may be that restart. It is
+// therefore told to try again, and this node starts an exchange. Only an answer to that proves that
+// two processes run.
 func (v View) CheckStart(c Candidate) Decision {
 	recorded := v.State.Peers[c.Store]
 	if recorded == (datadir.Start{}) {
@@ -130,7 +138,8 @@ func (v View) CheckStart(c Candidate) Decision {
 	return Decision{Rejected: RejectDuplicate(v.label(c.Node), p.Address)}
 }
 
-// checkHistory rejects c unless it descends from the recorded start, and has not run together with copies.
+// checkHistory rejects c unless it descends from the recorded start, and has not run together with
+// copies.
 func (v View) checkHistory(c Candidate, recorded datadir.Start) *netstream.RejectedError {
 	if !c.follows(recorded) {
 		return Reject(protocol.CodeStaleDataDir, "%s runs from an old copy of its data directory: it has incarnation %d, and another process has run as incarnation %d",
@@ -141,17 +150,20 @@ func (v View) checkHistory(c Candidate, recorded datadir.Start) *netstream.Rejec
 	}
 	// The rest concerns a store that has run together with copies of other stores:
 	//
-	//  1. Copies of the stores of A, B and C run in a test environment, and record each other's starts.
+	//  1. Copies of the stores of A, B and C run in a test environment, and record each other's
+	//     starts.
 	//  2. An operator restores C from its copy there. To A and B, that looks like a restart.
 	//  3. C has later starts of A and B on record, and so rejects both as old copies.
 	//  4. If A and B had admitted C, they would believe it, and give up their stores.
 	//
-	// A process at an unexpected address is no restored member, and can wait until the records agree.
+	// A process at an unexpected address is no restored member, and can wait until the records
+	// agree.
 	if !c.Expected {
 		return v.checkRecords(c)
 	}
-	// One at the member's address will stay, so one side must give up its store. This node is sure not to be
-	// the copy only if it has worked with that member before, and has a quorum without it.
+	// One at the member's address will stay, so one side must give up its store. This node is sure
+	// not to be the copy only if it has worked with that member before, and has a quorum without
+	// it.
 	if !v.prevailsOver(c.Node) {
 		return nil
 	}
@@ -164,10 +176,10 @@ func (v View) checkHistory(c Candidate, recorded datadir.Start) *netstream.Rejec
 // checkRecords rejects a process that has run together with copies of other members.
 //
 // Suppose that copies of several stores start where they cannot reach the originals. They admit
-// each other, and commit entries and catalogs of their own. Later one of them reaches this node while
-// its original restarts. Only its records tell it from that restart: they have a start that a running
-// member has never made. A member that has really moved can have such a record too, of a restart that
-// this node has yet to see, so the rejection is not permanent.
+// each other, and commit entries and catalogs of their own. Later one of them reaches this node
+// while its original restarts. Only its records tell it from that restart: they have a start that a
+// running member has never made. A member that has really moved can have such a record too, of a
+// restart that this node has yet to see, so the rejection is not permanent.
 func (v View) checkRecords(c Candidate) *netstream.RejectedError {
 	running := map[catalog.NodeID]Introduction{v.State.Node: v.Self}
 	for node, p := range v.Peers {
@@ -185,8 +197,9 @@ func (v View) checkRecords(c Candidate) *netstream.RejectedError {
 
 func (v View) label(node catalog.NodeID) string { return v.State.Catalog.Label(node) }
 
-// prevailsOver reports whether this node may disregard a claim of node that it runs from a copy. It may if an
-// earlier process of node has accepted it, and it has a quorum that does not include node.
+// prevailsOver reports whether this node may disregard a claim of node that it runs from a copy. It
+// may if an earlier process of node has accepted it, and it has a quorum that does not include
+// node.
 func (v View) prevailsOver(node catalog.NodeID) bool {
 	others := maps.Clone(v.Reports)
 	delete(others, node)
@@ -200,7 +213,8 @@ func Reject(code netstream.Code, format string, args ...any) *netstream.Rejected
 	return &netstream.RejectedError{Code: code, Reason: err.Error(), Err: err}
 }
 
-// RejectDuplicate returns the rejection of a second process of the named member. The first runs at address.
+// RejectDuplicate returns the rejection of a second process of the named member. The first runs at
+// address.
 func RejectDuplicate(name, address string) *netstream.RejectedError {
 	return Reject(protocol.CodeDuplicateNode, "%s is already running at %s, with a copy of the same data directory", name, address)
 }

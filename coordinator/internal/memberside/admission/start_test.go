@@ -12,8 +12,8 @@ import (
 	"github.com/palisade-go/palisade/internal/netstream"
 )
 
-// Node 1 decides about the start that follows the recorded one of node 2. The tests of package gossip
-// show the histories that lead to these cases.
+// Node 1 decides about the start that follows the recorded one of node 2. The tests of package
+// gossip show the histories that lead to these cases.
 func TestView_CheckStart(t *testing.T) {
 	self := Introduction{Store: "one", Incarnation: 1, BootID: uuid.UUID{1}}
 	previous := Introduction{Store: "two", Incarnation: 1, BootID: uuid.UUID{2}}

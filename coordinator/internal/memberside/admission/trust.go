@@ -19,8 +19,8 @@ func IsAdmitted(s datadir.State, c Candidate) bool {
 // TrustsCatalog reports whether a node may use the catalog that sender offers. quorumLost is as for
 // catalog.Catalog.Trusts.
 func TrustsCatalog(s datadir.State, sender Candidate, offered *catalog.Catalog, quorumLost bool) bool {
-	// An empty node finds its cluster through its seeds, unless a bootstrap has just chosen it. A wrong catalog
-	// would keep it out of that cluster.
+	// An empty node finds its cluster through its seeds, unless a bootstrap has just chosen it. A
+	// wrong catalog would keep it out of that cluster.
 	if s.Catalog == nil && !offered.Admits(s.Node, s.Store) {
 		return false
 	}
@@ -30,7 +30,8 @@ func TrustsCatalog(s datadir.State, sender Candidate, offered *catalog.Catalog, 
 	return s.Catalog.Trusts(offered, admitted, quorumLost)
 }
 
-// MustStop reports whether this node must stop because an admitted process of the peer p has rejected it with code.
+// MustStop reports whether this node must stop because an admitted process of the peer p has
+// rejected it with code.
 //
 // Suppose that p could not reach this node for a while, and admitted a copy in its place. If this
 // node still has a quorum, those members refuse the copy, which then stops. This node must not stop

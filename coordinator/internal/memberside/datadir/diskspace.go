@@ -25,9 +25,9 @@ const (
 	// MinFreeBytes is the free space that a node needs to create its directory and to accept
 	// new requests.
 	MinFreeBytes = 256 << 20
-	// ResumeFreeBytes is the free space at which a node recovers from low disk space. Pebble temporarily
-	// uses up to 48 MiB when it compacts its files. With a smaller margin than that, each compaction could
-	// take the node below MinFreeBytes and back.
+	// ResumeFreeBytes is the free space at which a node recovers from low disk space. Pebble
+	// temporarily uses up to 48 MiB when it compacts its files. With a smaller margin than that,
+	// each compaction could take the node below MinFreeBytes and back.
 	ResumeFreeBytes = MinFreeBytes + marginBytes
 	// WarnFreeBytes is the free space below which the cluster's status warns. The warning ends
 	// with the same margin.
@@ -99,8 +99,8 @@ func available(usage vfs.DiskUsage) uint64 {
 	return usage.AvailBytes
 }
 
-// CheckSpace returns a *protocol.DiskSpaceError if less than MinFreeBytes is available for dir, which
-// need not exist.
+// CheckSpace returns a *protocol.DiskSpaceError if less than MinFreeBytes is available for dir,
+// which need not exist.
 func CheckSpace(gauge SpaceGauge, dir string) error {
 	free, err := gauge(dir)
 	if err != nil {

@@ -96,17 +96,19 @@ type State struct {
 	Discard Cause `json:"discard,omitzero"`
 	// Discarded says why the node stopped using the previous store. It is empty in a first store.
 	Discarded Cause `json:"discarded,omitzero"`
-	// SupersededBy is the catalog of a cluster to which that of Catalog has yielded. The next Open or
-	// Reopen creates a store in that cluster.
+	// SupersededBy is the catalog of a cluster to which that of Catalog has yielded. The next Open
+	// or Reopen creates a store in that cluster.
 	SupersededBy *catalog.Catalog `json:"superseded_by,omitzero"`
 	// Retiring is set while the node finds its cluster lost, and has not retired yet.
 	Retiring catalog.RetireProgress `json:"retiring,omitzero"`
-	// Retired is set from the time that the node retires a store until the next store has a catalog.
+	// Retired is set from the time that the node retires a store until the next store has a
+	// catalog.
 	Retired *catalog.Retirement `json:"retired,omitzero"`
 	// Counter is the highest token counter of the stores that the node has retired.
 	Counter uint64 `json:"counter,omitzero"`
-	// Rejoin is set if the previous store has lost its identity file, and so the catalog that would have
-	// kept it from bootstrapping a second cluster. The node must then retire before it takes part in one.
+	// Rejoin is set if the previous store has lost its identity file, and so the catalog that would
+	// have kept it from bootstrapping a second cluster. The node must then retire before it takes
+	// part in one.
 	Rejoin bool `json:"rejoin,omitzero"`
 }
 
@@ -179,22 +181,23 @@ type Identity struct {
 	// Path is that of the store from which the node runs.
 	Path string
 	Start
-	// Earlier holds the boot IDs of up to MaxEarlierStarts previous starts, latest first. A copy that
-	// has been restarted can have a higher incarnation than the original, but lacks its boot IDs.
+	// Earlier holds the boot IDs of up to MaxEarlierStarts previous starts, latest first. A copy
+	// that has been restarted can have a higher incarnation than the original, but lacks its boot
+	// IDs.
 	Earlier []uuid.UUID
 	// Replaced is the path of the previous store if this Open has created another in its place.
 	Replaced string
 	// Damage is the corruption that this Open has found in that store, or nil.
 	Damage error
-	// Postponed is the error that kept this Open from storing the start, or nil. If it is set, Start
-	// is zero and State is that of the previous start. The caller must not use the data or show the
-	// store to peers until Reopen has succeeded.
+	// Postponed is the error that kept this Open from storing the start, or nil. If it is set,
+	// Start is zero and State is that of the previous start. The caller must not use the data or
+	// show the store to peers until Reopen has succeeded.
 	Postponed error
 
 	options Options
 
-	// OnFailure, if set, is called when Update fails for a reason other than a shortage of disk space
-	// or file descriptors. It must be set before the first Update, and must not block.
+	// OnFailure, if set, is called when Update fails for a reason other than a shortage of disk
+	// space or file descriptors. It must be set before the first Update, and must not block.
 	OnFailure func(error)
 
 	state atomic.Pointer[State] // readers never wait for the disk
@@ -216,8 +219,8 @@ type Options struct {
 	// creates another if the error wraps ErrCorrupt and State.Replaceable is true. Otherwise it
 	// returns the error.
 	Verify func(path string, s State) error
-	// HasPeers reports whether the node is configured with a Size above 1. If the identity file is lost,
-	// nothing else tells whether the store holds the only copy of the data.
+	// HasPeers reports whether the node is configured with a Size above 1. If the identity file is
+	// lost, nothing else tells whether the store holds the only copy of the data.
 	HasPeers bool
 	// CanPostpone, if not nil, is called if the start cannot be stored. If it returns true, Open
 	// succeeds and sets Identity.Postponed.
@@ -291,8 +294,8 @@ func (id *Identity) open(cluster string, node catalog.NodeID) error {
 		return err
 	}
 	if s.Catalog == nil && s.Retired == nil && !s.Rejoin && (s.Cluster != cluster || s.Node != node) {
-		// The store has never belonged to a cluster, so it has nothing to protect. Let the operator correct a
-		// wrong cluster name without having to delete it.
+		// The store has never belonged to a cluster, so it has nothing to protect. Let the operator
+		// correct a wrong cluster name without having to delete it.
 		return id.createStore(id.nextStart(newState(cluster, node)))
 	}
 	if err := errors.Join(mismatch(id.Dir, "cluster", s.Cluster, cluster), mismatch(id.Dir, "node", s.Node, node)); err != nil {

@@ -14,8 +14,8 @@ import (
 const (
 	// storeNameFormat takes the number and the ID of a store.
 	storeNameFormat = "palisade-%d-%s"
-	// tempDir lets a store appear and disappear in one step. A crash would otherwise leave one without
-	// an identity file, which must count as corrupt.
+	// tempDir lets a store appear and disappear in one step. A crash would otherwise leave one
+	// without an identity file, which must count as corrupt.
 	tempDir = "palisade.tmp"
 )
 
@@ -92,8 +92,9 @@ func Stores(dir string) (paths []string, _ error) {
 	return paths, nil
 }
 
-// Node returns the node ID of the newest store in dir, or 0 if there is none. The ID is also the beginning of
-// the store's own ID, so that it is known while the store cannot be read; see resumeIntactStore.
+// Node returns the node ID of the newest store in dir, or 0 if there is none. The ID is also the
+// beginning of the store's own ID, so that it is known while the store cannot be read; see
+// resumeIntactStore.
 func Node(dir string) (node catalog.NodeID) {
 	if stores, _ := Stores(dir); len(stores) > 0 { // Open reports the error
 		_, _ = fmt.Sscanf(filepath.Base(stores[0]), "palisade-%d-%8x", new(int), &node) // Stores has checked the name
@@ -172,7 +173,8 @@ func (id *Identity) DeleteOldStores() ([]string, error) {
 //
 //  1. All members start while a fault of their shared storage hides a file.
 //  2. Each takes its store for corrupt, and creates an empty one. The cluster has no quorum.
-//  3. The fault passes, and the members restart. All data is intact, but only a recovery would help.
+//  3. The fault passes, and the members restart. All data is intact, but only a recovery would
+//     help.
 //
 // It is safe, because the old store has not changed, and a provisional one has never run a replica.
 // To its peers, the node has only been down.

@@ -41,16 +41,16 @@ func deadline(renewed, promoted clock.Instant, ttl time.Duration) clock.Instant 
 	return min(max(renewed.Add(ttl), graceEnd), latest)
 }
 
-// checkpointInterval is how often the leader commits the remainder of a minimum hold or
-// detached lock. A replica that restarts does not know how long a timer has run, and starts it again from the
-// duration in the lock table. Without checkpoints, daily restarts could keep a hold of 24
-// hours from ever ending.
+// checkpointInterval is how often the leader commits the remainder of a minimum hold or detached
+// lock. A replica that restarts does not know how long a timer has run, and starts it again from
+// the duration in the lock table. Without checkpoints, daily restarts could keep a hold of 24 hours
+// from ever ending.
 const checkpointInterval = time.Minute
 
 // timerSet holds the running timers, in one queue for each tenant.
 //
-// Suppose that a million timers of one tenant elapse together. The group needs at least ten seconds to
-// end them. In a single queue, the timers of every other tenant would wait for that long.
+// Suppose that a million timers of one tenant elapse together. The group needs at least ten seconds
+// to end them. In a single queue, the timers of every other tenant would wait for that long.
 type timerSet struct {
 	byTimer map[statemachine.Timer]*timerEntry
 	queues  map[statemachine.Process]*timerQueue // none is empty
@@ -67,7 +67,8 @@ type timerQueue struct {
 	pending pendingTimers
 }
 
-// pendingTimers describes the commands for a queue that were proposed and may not have been applied.
+// pendingTimers describes the commands for a queue that were proposed and may not have been
+// applied.
 type pendingTimers struct {
 	commands int
 	keys     int
@@ -110,7 +111,8 @@ func (s timerSet) start(now clock.Instant, tenant statemachine.Process, t statem
 		heap.Push(q, e)
 	}
 	if t.Extensions > e.extensions {
-		// The timer stays due when it was, or frequent extensions would postpone its checkpoints forever.
+		// The timer stays due when it was, or frequent extensions would postpone its checkpoints
+		// forever.
 		e.extensions = t.Extensions
 		e.end = max(e.end, now.Add(d))
 		return e.due

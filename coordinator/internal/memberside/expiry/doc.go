@@ -15,8 +15,8 @@
 //     each term.
 //  2. A session's requests can have different TTLs. An Expire command names the largest
 //     that is due, and also ends the requests with a smaller one.
-//  3. Renewals and leader changes do not extend a timer. A minimum hold, lock-delay or detached lock
-//     of d lasts 1.05d, in case the leader's clock runs fast.
+//  3. Renewals and leader changes do not extend a timer. A minimum hold, lock-delay or detached
+//     lock of d lasts 1.05d, in case the leader's clock runs fast.
 //  4. The remaining requests of a closed session expire immediately.
 //  5. A command that is still needed is proposed again after the retry interval,
 //     or immediately if it reached the limits of one entry and left some requests.

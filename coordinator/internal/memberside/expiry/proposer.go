@@ -16,9 +16,9 @@ const maxPoll = time.Second
 // are longer; the bound keeps a faulty node from making the leader spin.
 const minPollTTL = 16 * time.Millisecond
 
-// batchInterval is the pause after a full batch of timers, or one of Resume commands, has been applied.
-// It is about what a full batch takes to apply and save. Without it, the replicas would be busy until
-// the last batch, and every other entry would wait behind one.
+// batchInterval is the pause after a full batch of timers, or one of Resume commands, has been
+// applied. It is about what a full batch takes to apply and save. Without it, the replicas would be
+// busy until the last batch, and every other entry would wait behind one.
 const batchInterval = 10 * time.Millisecond
 
 // minExpireKeys is the least that an Expire counts for, because each takes a log entry of its own.
@@ -217,9 +217,9 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 // planExpiries adds an Expire for the sessions that are due, until those in flight for a tenant
 // amount to a full entry.
 //
-// Suppose that a service with a thousand sessions of a thousand leases dies. If all their commands were
-// proposed at once, every later entry would wait for seconds until they had been applied, including the
-// renewals and expiries of other tenants.
+// Suppose that a service with a thousand sessions of a thousand leases dies. If all their commands
+// were proposed at once, every later entry would wait for seconds until they had been applied,
+// including the renewals and expiries of other tenants.
 //
 // The smallest sessions of a tenant go first, so that a few leases do not wait for 65,536. That
 // matters without TLS, where all clients are one tenant.
@@ -298,9 +298,9 @@ func (p *Proposer) planTimers(now clock.Instant, m *statemachine.Machine, plan *
 	}
 }
 
-// timerCommands returns the commands for the timers of q that are due, until those in flight amount to
-// a full entry. If it proposed them faster than the replicas apply them, every other entry would wait
-// behind a growing backlog.
+// timerCommands returns the commands for the timers of q that are due, until those in flight amount
+// to a full entry. If it proposed them faster than the replicas apply them, every other entry would
+// wait behind a growing backlog.
 func (p *Proposer) timerCommands(now clock.Instant, m *statemachine.Machine, q *timerQueue) (commands []statemachine.Command) {
 	if now >= q.pending.until {
 		q.pending = pendingTimers{}
@@ -378,8 +378,8 @@ func (p *Proposer) LastRenewal(id statemachine.SessionID) (clock.Instant, bool) 
 	return s.renewed, true
 }
 
-// Remaining estimates the time until a detached lock ends, or a lease expires unless it is renewed. The
-// result may be negative. Reset restarts both.
+// Remaining estimates the time until a detached lock ends, or a lease expires unless it is renewed.
+// The result may be negative. Reset restarts both.
 func (p *Proposer) Remaining(now clock.Instant, h statemachine.Holder) time.Duration {
 	if h.Delay != 0 {
 		if e := p.timers.byTimer[statemachine.Timer{Lease: h.Lease, Token: h.Token, Kind: h.Delay}]; e != nil {

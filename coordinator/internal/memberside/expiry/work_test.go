@@ -10,8 +10,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// newDeferringLeader returns a leader whose entries grant one waiter each. Keys a and b have just been
-// released, and each has three readers whose grants are deferred.
+// newDeferringLeader returns a leader whose entries grant one waiter each. Keys a and b have just
+// been released, and each has three readers whose grants are deferred.
 func newDeferringLeader(t *testing.T) *group {
 	g := &group{t: t, machine: statemachine.New(statemachine.Bootstrap{Group: 1, MaxEntryKeys: 1}), proposer: New(retry)}
 	g.open(1)

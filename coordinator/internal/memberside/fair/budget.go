@@ -21,12 +21,13 @@ const (
 	// EvictLargest reclaims the largest buffer of the tenant that has the most bytes.
 	EvictLargest EvictionPolicy = iota
 
-	// EvictOldest is for memory that a healthy peer holds only briefly, such as a frame that is still
-	// arriving. It reclaims the buffer that has held memory for longest, of the tenant with the
-	// highest sum of bytes times age.
+	// EvictOldest is for memory that a healthy peer holds only briefly, such as a frame that is
+	// still arriving. It reclaims the buffer that has held memory for longest, of the tenant with
+	// the highest sum of bytes times age.
 	//
 	// Suppose that a thousand peers each send most of a frame of 200 KiB, and then one byte a
-	// second. A healthy peer then sends a frame of 300 KiB. It is the largest, but also the youngest.
+	// second. A healthy peer then sends a frame of 300 KiB. It is the largest, but also the
+	// youngest.
 	EvictOldest
 )
 

@@ -17,8 +17,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Tenant identifies the processes that share one part of the capacity. The zero Tenant stands for all
-// nodes that are not members, because a member certificate is valid for any node ID.
+// Tenant identifies the processes that share one part of the capacity. The zero Tenant stands for
+// all nodes that are not members, because a member certificate is valid for any node ID.
 type Tenant struct {
 	Client string              // the name in the certificate of a client or an admin
 	Admin  bool                // an admin does not share with a client of the same name

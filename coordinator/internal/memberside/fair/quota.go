@@ -7,8 +7,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// A Quota limits the number of things that all tenants hold together. A tenant may hold half of what the
-// others leave; see statemachine.TenantQuota. It is safe for concurrent use.
+// A Quota limits the number of things that all tenants hold together. A tenant may hold half of
+// what the others leave; see statemachine.TenantQuota. It is safe for concurrent use.
 type Quota struct {
 	things string
 	advice string

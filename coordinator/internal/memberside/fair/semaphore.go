@@ -6,9 +6,9 @@ import (
 	"sync"
 )
 
-// A Semaphore has a fixed number of slots. The tenants that wait for one take turns, and the waiters
-// of one tenant are served in order. However many waiters another tenant has, at most one of them is
-// thus ahead of a tenant's first. A Semaphore is safe for concurrent use.
+// A Semaphore has a fixed number of slots. The tenants that wait for one take turns, and the
+// waiters of one tenant are served in order. However many waiters another tenant has, at most one
+// of them is thus ahead of a tenant's first. A Semaphore is safe for concurrent use.
 type Semaphore struct {
 	mu     sync.Mutex
 	free   int               // positive only if nobody waits

@@ -7,7 +7,8 @@ import (
 	"github.com/palisade-go/palisade/internal/netstream"
 )
 
-// addressSource says how a node has learned its own address. A higher value is more likely to work for others.
+// addressSource says how a node has learned its own address. A higher value is more likely to work
+// for others.
 type addressSource int
 
 const (
@@ -26,8 +27,8 @@ type Address struct {
 	source  addressSource
 }
 
-// NewAddress returns the address of a process that listens at listen. If configured is empty, the Gate
-// learns the address from its streams.
+// NewAddress returns the address of a process that listens at listen. If configured is empty, the
+// Gate learns the address from its streams.
 func NewAddress(configured, listen string) *Address {
 	a := &Address{address: configured}
 	_, a.port, _ = net.SplitHostPort(listen) // validated by Open
@@ -44,7 +45,8 @@ func (a *Address) String() string {
 	return a.address
 }
 
-// offer sets the address if it has a better source than the present one, and reports whether it did.
+// offer sets the address if it has a better source than the present one, and reports whether it
+// did.
 func (a *Address) offer(address string, source addressSource) bool {
 	if host, _, _ := net.SplitHostPort(address); net.ParseIP(host).IsLoopback() {
 		source = loopbackAddress
@@ -59,8 +61,8 @@ func (a *Address) offer(address string, source addressSource) bool {
 	return true
 }
 
-// observeStream learns this node's address from a stream. It must precede the first message, which has that
-// address.
+// observeStream learns this node's address from a stream. It must precede the first message, which
+// has that address.
 func (g *Gate) observeStream(stream *netstream.Stream) {
 	host, _, err := net.SplitHostPort(stream.LocalAddr().String())
 	if err == nil && g.cfg.Address.offer(net.JoinHostPort(host, g.cfg.Address.port), localAddress) {

@@ -15,9 +15,9 @@ import (
 
 // This file collects the facts for package admission, and carries out its decisions.
 
-// quorumLossRetries is how long a node must be without a quorum, in multiples of Config.RetryInterval,
-// before it believes a process that it has not admitted. Members that start together, or reconnect,
-// find each other sooner.
+// quorumLossRetries is how long a node must be without a quorum, in multiples of
+// Config.RetryInterval, before it believes a process that it has not admitted. Members that start
+// together, or reconnect, find each other sooner.
 const quorumLossRetries = 20
 
 // checkStart durably records a start of an admitted store, or rejects it. It ignores a
@@ -34,8 +34,9 @@ func (g *Gate) checkStart(c admission.Candidate) *netstream.RejectedError {
 		if !admission.IsNewStart(s, c) {
 			return nil
 		}
-		// Another stream can change the record at any time, which makes this decision outdated. The next
-		// iteration then decides again. It also finds the start on record, and so returns the success.
+		// Another stream can change the record at any time, which makes this decision outdated. The
+		// next iteration then decides again. It also finds the start on record, and so returns the
+		// success.
 		if rejected := g.checkNewStart(s, c); rejected != nil {
 			if g.cfg.Identity.State().Peers[c.Store] == recorded {
 				return rejected
@@ -61,7 +62,8 @@ func (g *Gate) checkStart(c admission.Candidate) *netstream.RejectedError {
 	return admission.Reject(protocol.CodeFailed, "the member has stopped")
 }
 
-// checkNewStart returns the rejection of admission.View.CheckStart, and starts the exchange that it asks for.
+// checkNewStart returns the rejection of admission.View.CheckStart, and starts the exchange that it
+// asks for.
 func (g *Gate) checkNewStart(s datadir.State, c admission.Candidate) *netstream.RejectedError {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -97,9 +99,9 @@ func (g *Gate) viewLocked(s datadir.State) admission.View {
 	return v
 }
 
-// checkPreviousAddress stops this node if its store still runs at the address from which the node has
-// moved. Copies whose seeds lead only to each other may never contact a member that could tell them
-// so, and the copy of a sole member has no peer at all.
+// checkPreviousAddress stops this node if its store still runs at the address from which the node
+// has moved. Copies whose seeds lead only to each other may never contact a member that could tell
+// them so, and the copy of a sole member has no peer at all.
 func (g *Gate) checkPreviousAddress(address string) {
 	other, err := seeds.Client{Endpoint: g.cfg.Endpoint}.Ask(g.ctx, address, seeds.Question{})
 	running := err == nil && !other.Report.Failed

@@ -138,8 +138,8 @@ func TestStart_OriginalWithQuorumKeepsRunning(t *testing.T) {
 		cl.network.Partition(address(1), address(2))
 		cl.network.Partition(copyAddress(2), address(2))
 		cl.network.Partition(copyAddress(2), address(3))
-		// The partition makes node 2 start an exchange. If that arrived after node 1 has recorded the copy, but
-		// before it has dialed it, node 1 would take node 2 for an old copy.
+		// The partition makes node 2 start an exchange. If that arrived after node 1 has recorded
+		// the copy, but before it has dialed it, node 1 would take node 2 for an old copy.
 		settle()
 		duplicate := cl.withCopies(false, 2).startCopy(2)
 		require.Equal(t, duplicate.id.Start, one.id.State().Peers[two.id.State().Store])

@@ -23,14 +23,18 @@ import (
 // catalog.Round. Rounds also find members that have all moved or been replaced.
 
 const (
-	// maxRoundInterval limits the time between the rounds of a small cluster, whatever its election timeout.
+	// maxRoundInterval limits the time between the rounds of a small cluster, whatever its election
+	// timeout.
 	maxRoundInterval = time.Second
-	// addressesPerInterval stretches that time in a large cluster, where n processes ask n² questions.
+	// addressesPerInterval stretches that time in a large cluster, where n processes ask n²
+	// questions.
 	addressesPerInterval = 16
-	// outageLogDelay is how long an outage lasts before it is logged, so that members which start together log none.
-	// It also limits the questions of the first round, so that the log can name the silent addresses by then.
+	// outageLogDelay is how long an outage lasts before it is logged, so that members which start
+	// together log none. It also limits the questions of the first round, so that the log can name
+	// the silent addresses by then.
 	outageLogDelay = 3 * time.Second
-	// firstLookupDelay is how long an answer waits for the process's first lookup, without which the round is incomplete.
+	// firstLookupDelay is how long an answer waits for the process's first lookup, without which
+	// the round is incomplete.
 	firstLookupDelay = 250 * time.Millisecond
 	// warningInterval is how often a lasting outage or a second cluster is logged.
 	warningInterval = 30 * time.Second
@@ -38,9 +42,9 @@ const (
 
 var errAskingSeeds = errors.New("waiting for answers from the seeds")
 
-// Seeds holds what a process has learned from its seeds. It outlasts a Gate: a process that has just retired
-// must not forget its promise, or make the rounds of others incomplete for lack of a lookup. It is safe for
-// concurrent use.
+// Seeds holds what a process has learned from its seeds. It outlasts a Gate: a process that has
+// just retired must not forget its promise, or make the rounds of others incomplete for lack of a
+// lookup. It is safe for concurrent use.
 type Seeds struct {
 	names    []string
 	lookedUp chan struct{} // closed by the first call of setLookup
@@ -170,7 +174,8 @@ func (g *Gate) describe() catalog.Answer {
 		a.Report.Replicas = nil
 		a.Report.Connected = nil
 	}
-	// A catalog that is not stored yet counts, because the disk may take longer than a promise lasts.
+	// A catalog that is not stored yet counts, because the disk may take longer than a promise
+	// lasts.
 	a.Catalog = cmp.Or(s.Catalog, g.cfg.Offered())
 	if a.Catalog == nil {
 		a.Retired = s.Retired
@@ -191,7 +196,8 @@ func (g *Gate) answer(from transport.Identity, q seeds.Question) catalog.Answer 
 	a.Lookup = s.lookup
 	a.Started = s.started
 	if a.Catalog != nil {
-		// The bootstrap is over. Forget the promise, or a later recovery would wait for the proposer's address.
+		// The bootstrap is over. Forget the promise, or a later recovery would wait for the
+		// proposer's address.
 		s.promise = catalog.Promise{}
 		return a
 	}
@@ -232,7 +238,8 @@ func (g *Gate) watchSeeds() {
 		interval := min(pollRetries*g.cfg.RetryInterval, maxRoundInterval)
 		c := g.cfg.Identity.State().Catalog
 		reports := g.Reports()
-		// A normal election ends before the next check, and should not make all processes dial each other.
+		// A normal election ends before the next check, and should not make all processes dial each
+		// other.
 		wasElecting := electing
 		electing = c != nil && !c.CanCommitAll(reports)
 		unavailable := !c.HasQuorum(reports) || electing && wasElecting
@@ -348,13 +355,14 @@ func (g *Gate) storeProgress(progress catalog.RetireProgress) {
 	})
 }
 
-// bootstrap starts a cluster if round allows it and every process then promises. It passes the catalog to
-// Config.OnCatalog, or else returns what it waits for.
+// bootstrap starts a cluster if round allows it and every process then promises. It passes the
+// catalog to Config.OnCatalog, or else returns what it waits for.
 func (g *Gate) bootstrap(round catalog.Round, self catalog.Report) error {
 	if _, err := round.Propose(g.node); err != nil {
 		return err
 	}
-	// The promises must last for another round like the first, which can be slow if it has many addresses.
+	// The promises must last for another round like the first, which can be slow if it has many
+	// addresses.
 	limit := min(catalog.PromiseElections*self.ElectionTimeout+2*round.Ended.Sub(round.Began), seeds.MaxPromise)
 	q := seeds.Question{From: self.Address, PromiseFor: limit}
 	client := g.SeedsClient()
@@ -405,7 +413,8 @@ func (g *Gate) BootstrapProblem() error {
 	return cmp.Or(g.found.problem, errAskingSeeds)
 }
 
-// Outage returns the result of catalog.Decider.Outage for the last round, unless that is known to be outdated.
+// Outage returns the result of catalog.Decider.Outage for the last round, unless that is known to
+// be outdated.
 func (g *Gate) Outage() string {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
@@ -415,7 +424,8 @@ func (g *Gate) Outage() string {
 	return g.found.outage
 }
 
-// Warnings returns a warning if this node has recently been in contact with another cluster of its name.
+// Warnings returns a warning if this node has recently been in contact with another cluster of its
+// name.
 func (g *Gate) Warnings() []string {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
@@ -425,8 +435,8 @@ func (g *Gate) Warnings() []string {
 	return []string{g.found.otherCluster}
 }
 
-// observeCluster warns if the process at address has a quorum in another cluster than this node's. id is 0
-// if it has none.
+// observeCluster warns if the process at address has a quorum in another cluster than this node's.
+// id is 0 if it has none.
 func (g *Gate) observeCluster(id catalog.ClusterID, address string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -485,7 +495,8 @@ func (g *Gate) isUnknown(address string) bool {
 	return address != g.self.Address
 }
 
-// observeAnswer checks an answer, and acts on it without waiting for the round, which can take seconds longer.
+// observeAnswer checks an answer, and acts on it without waiting for the round, which can take
+// seconds longer.
 func (g *Gate) observeAnswer(stream *netstream.Stream, a catalog.Answer) error {
 	g.observeStream(stream)
 	m := message{Start: datadir.Start{Incarnation: a.Incarnation, BootID: a.BootID}, Report: a.Report, Catalog: a.Catalog}

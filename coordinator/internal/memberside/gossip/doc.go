@@ -7,8 +7,8 @@
 // catalog passes it on, and catalog.Catalog.Trusts decides whether it is used.
 // Any node with a member's certificate can take part.
 //
-// A spare has streams to the members, but they only check that they can dial it. See exchange.go for the
-// side that asks, and serve.go for the side that responds.
+// A spare has streams to the members, but they only check that they can dial it. See exchange.go
+// for the side that asks, and serve.go for the side that responds.
 //
 // # Discovery
 //
@@ -16,6 +16,6 @@
 //
 // # Raft streams
 //
-// Every Raft frame passes the Gate; see raft.go. Package admission decides whose frames are accepted, and
-// admit.go records its decisions.
+// Every Raft frame passes the Gate; see raft.go. Package admission decides whose frames are
+// accepted, and admit.go records its decisions.
 package gossip

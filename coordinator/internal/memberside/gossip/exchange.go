@@ -141,9 +141,9 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *netstream.Stre
 
 	request := message{Peers: g.recordedStarts()}
 	var sent *catalog.Catalog
-	// A new stream always gets one exchange. Suppose that p.report is still that of another
-	// store, so each request of the listed one sets p.redial. If this node closed the stream at once,
-	// the peer would react with another request, which arrives during the next dial, and so on.
+	// A new stream always gets one exchange. Suppose that p.report is still that of another store,
+	// so each request of the listed one sets p.redial. If this node closed the stream at once, the
+	// peer would react with another request, which arrives during the next dial, and so on.
 	for first := true; g.beginExchange(p) || first; first = false {
 		if err := g.send(stream, request); err != nil {
 			fail(err)
@@ -160,9 +160,9 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *netstream.Stre
 		if err := g.handleResponse(p, address, response); err != nil {
 			return nil, err
 		}
-		// If the response shows that the peer lacks this node's catalog, each request carries it. Only the
-		// first is sent at once. A peer in another cluster never adopts it, and the two nodes would
-		// otherwise exchange reports without pause.
+		// If the response shows that the peer lacks this node's catalog, each request carries it.
+		// Only the first is sent at once. A peer in another cluster never adopts it, and the two
+		// nodes would otherwise exchange reports without pause.
 		request.Catalog = g.catalogFor(response.Report)
 		if request.Catalog != nil && request.Catalog != sent {
 			sent = request.Catalog
@@ -184,8 +184,8 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *netstream.Stre
 	return nil, nil
 }
 
-// dialReplacement sends a new stream to the same node before the certificates of old expire. The peer
-// would otherwise count as unreachable from the expiry until the next exchange.
+// dialReplacement sends a new stream to the same node before the certificates of old expire. The
+// peer would otherwise count as unreachable from the expiry until the next exchange.
 func (g *Gate) dialReplacement(ctx context.Context, old *netstream.Stream, address string, replacement chan<- *netstream.Stream) {
 	for old.WaitExpiring() {
 		next, _, err := g.cfg.Endpoint.Dial(ctx, address, protocol.ServiceReports, nil)
@@ -230,8 +230,9 @@ func (g *Gate) beginExchange(p *peer) bool {
 // interval returns the time between exchanges. Members do not announce their changes
 // to other nodes, so those must poll.
 //
-// A spare polls only while the cluster needs one, or p cannot dial it. If it is chosen, the members dial it. If a
-// member goes, the spare's own report changes, which starts an exchange with the others.
+// A spare polls only while the cluster needs one, or p cannot dial it. If it is chosen, the members
+// dial it. If a member goes, the spare's own report changes, which starts an exchange with the
+// others.
 func (g *Gate) interval(p *peer) time.Duration {
 	s := g.cfg.Identity.State()
 	idleSpare := s.Catalog.IsSpare(g.node) && p.dialError == "" && s.Catalog.SpareProblem(g.Reports()) == ""
@@ -250,13 +251,13 @@ func (g *Gate) handleResponse(p *peer, address string, m message) error {
 	if m.Code == protocol.CodeFailed || m.Code == protocol.CodeStorageFailed {
 		return about(node, address, rejection) // it may be a refused copy, so record nothing
 	}
-	// Check the peer's start before believing its catalog or its rejection, which can stop this node.
-	// If the peer runs from a copy of its store, they may come from a different history. One
+	// Check the peer's start before believing its catalog or its rejection, which can stop this
+	// node. If the peer runs from a copy of its store, they may come from a different history. One
 	// restored member could then stop every healthy member that it talks to.
 	sender := g.sender(p.node, m)
 	r := g.checkStart(sender)
-	// With CodeDiverged, each side takes the other for a copy. The one that has just started stops. One
-	// that has worked together with p does not.
+	// With CodeDiverged, each side takes the other for a copy. The one that has just started stops.
+	// One that has worked together with p does not.
 	if r != nil && m.Code == protocol.CodeDiverged && g.isFirstContact(p, address) {
 		g.Stop()
 		g.cfg.OnRejected(rejection)

@@ -256,7 +256,8 @@ func FuzzMessage(f *testing.F) {
 	})
 }
 
-// Only the transport decides whether a stream has failed. It sees each byte, and not only each message.
+// Only the transport decides whether a stream has failed. It sees each byte, and not only each
+// message.
 func TestExchange_SlowLink(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		const bytesPerSecond = 4 << 10
@@ -312,8 +313,8 @@ func TestResolve_AddressTakenByOtherMember(t *testing.T) {
 	})
 }
 
-// A node has a stream to another store than the listed one. It must change to the listed one, although each of
-// its dials takes long enough for another request to arrive.
+// A node has a stream to another store than the listed one. It must change to the listed one,
+// although each of its dials takes long enough for another request to arrive.
 func TestExchange_RequestsDuringEveryDial(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		const oneWay = 20 * time.Millisecond

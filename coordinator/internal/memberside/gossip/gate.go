@@ -48,8 +48,8 @@ type Config struct {
 	// result. leadership.Failover uses this as evidence that a leader's process has exited.
 	OnDown func(node catalog.NodeID, closed time.Time)
 	// OnRejected is called, once the Gate has stopped, if this node's store is a copy. The code is
-	// protocol.CodeDuplicateNode if another process runs it, and otherwise protocol.CodeStaleDataDir
-	// or protocol.CodeDiverged.
+	// protocol.CodeDuplicateNode if another process runs it, and otherwise
+	// protocol.CodeStaleDataDir or protocol.CodeDiverged.
 	OnRejected func(*netstream.RejectedError)
 	// Explain converts a rejection into the error that the Gate logs and reports.
 	Explain func(*netstream.RejectedError) error
@@ -77,7 +77,8 @@ type Gate struct {
 	peers     map[catalog.NodeID]*peer
 	published bool      // Publish has been called
 	hadQuorum time.Time // when this node last had a quorum, or else started; see quorumLost
-	// applicants holds the last request of each node that has a stream to this one. The spares are among them.
+	// applicants holds the last request of each node that has a stream to this one. The spares are
+	// among them.
 	applicants map[catalog.NodeID]applicant
 	found      findings
 

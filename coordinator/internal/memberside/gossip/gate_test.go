@@ -107,8 +107,8 @@ func (cl *cluster) startAt(id catalog.NodeID, dir, at string) *node {
 	return cl.startAdvertising(id, dir, at, at)
 }
 
-// startAdvertising starts a node with cl.catalog and waits for its first exchanges. The node listens
-// at one address, and tells its peers to use the other.
+// startAdvertising starts a node with cl.catalog and waits for its first exchanges. The node
+// listens at one address, and tells its peers to use the other.
 func (cl *cluster) startAdvertising(id catalog.NodeID, dir, at, advertised string) *node {
 	t, c := cl.t, cl.catalog
 	n := &node{t: t, frames: make(chan string, 10)}

@@ -18,8 +18,8 @@ import (
 
 // This file keeps the set of peers, and what is known of each.
 
-// peerState is the result of the latest dial or exchange with a peer. Only Gate.record sets it. Any state can
-// follow any other, except that none leads back to peerUntried.
+// peerState is the result of the latest dial or exchange with a peer. Only Gate.record sets it. Any
+// state can follow any other, except that none leads back to peerUntried.
 //
 //	state            cause                                          stream  in Reports  in Raft
 //	peerUntried      no dial has ended yet                          no      no          may be tried
@@ -214,9 +214,9 @@ func (g *Gate) record(p *peer, state peerState, address string, report catalog.R
 		}
 	}
 
-	// A node that is stopping rejects requests until it closes its listener. That is part of a normal
-	// restart, so it is logged only if it lasts, like the refused dials that follow it. The same goes for
-	// the refusal of the next start.
+	// A node that is stopping rejects requests until it closes its listener. That is part of a
+	// normal restart, so it is logged only if it lasts, like the refused dials that follow it. The
+	// same goes for the refusal of the next start.
 	needsAttention := rejected != nil && rejected.Code != protocol.CodeFailed && rejected.Code != protocol.CodeUnconfirmed
 	log := g.cfg.Logger
 	name := cmp.Or(p.name, g.Label(p.node))

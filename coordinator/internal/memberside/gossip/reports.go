@@ -48,7 +48,8 @@ func (g *Gate) AddSpares(c *catalog.Catalog, reports catalog.Reports) catalog.Re
 	return g.AddApplicants(reports, c.IsSpare)
 }
 
-// AddApplicants is like AddSpares for the selected nodes of this cluster that have a stream to this one.
+// AddApplicants is like AddSpares for the selected nodes of this cluster that have a stream to this
+// one.
 func (g *Gate) AddApplicants(reports catalog.Reports, selected func(catalog.NodeID) bool) catalog.Reports {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
@@ -143,8 +144,8 @@ func (g *Gate) Rejection(node catalog.NodeID) *netstream.RejectedError {
 	return nil
 }
 
-// Peers returns the result of the last exchange with each peer, sorted by node ID. While the node looks
-// for a cluster, it lists the seeds that do not answer.
+// Peers returns the result of the last exchange with each peer, sorted by node ID. While the node
+// looks for a cluster, it lists the seeds that do not answer.
 func (g *Gate) Peers() (all []protocol.Peer) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()

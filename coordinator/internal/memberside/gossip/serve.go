@@ -14,7 +14,8 @@ import (
 
 // This file answers the requests of other nodes.
 
-// ServeReports responds to a node's requests until the stream fails. It holds one message at a time.
+// ServeReports responds to a node's requests until the stream fails. It holds one message at a
+// time.
 func (g *Gate) ServeReports(request *netstream.Request) {
 	stream, err := request.Accept(nil)
 	if err != nil {
@@ -38,7 +39,8 @@ func (g *Gate) ServeReports(request *netstream.Request) {
 		if err != nil {
 			return
 		}
-		// Responding needs a large stack, which this goroutine would keep while it waits. Each spare has one.
+		// Responding needs a large stack, which this goroutine would keep while it waits. Each
+		// spare has one.
 		done := make(chan error)
 		go func() { done <- g.respond(node, stream, frame, first, &reached) }()
 		if <-done != nil {
@@ -47,8 +49,8 @@ func (g *Gate) ServeReports(request *netstream.Request) {
 	}
 }
 
-// respond answers the request in frame. first reports whether it is the first on the stream. reached is
-// the address at which dialBack has last succeeded for the stream.
+// respond answers the request in frame. first reports whether it is the first on the stream.
+// reached is the address at which dialBack has last succeeded for the stream.
 func (g *Gate) respond(node catalog.NodeID, stream *netstream.Stream, frame []byte, first bool, reached *string) error {
 	request, err := decodeMessage(frame)
 	if err != nil {
@@ -81,7 +83,8 @@ func (g *Gate) respond(node catalog.NodeID, stream *netstream.Stream, frame []by
 
 // dialBack checks that a spare can be reached at the address that it advertises. Otherwise:
 //
-//  1. A firewall or a wrong Advertise keeps the members from dialing the processes of a new release.
+//  1. A firewall or a wrong Advertise keeps the members from dialing the processes of a new
+//     release.
 //  2. Those dial the members, take locks, and count as started.
 //  3. The rollout stops the members, which cannot send their data to any successor.
 func (g *Gate) dialBack(node catalog.NodeID, address string) error {
@@ -99,9 +102,10 @@ func (g *Gate) dialBack(node catalog.NodeID, address string) error {
 // observeRequest schedules an exchange if the report in a node's request differs from its last
 // response.
 //
-// The request may come from another process than the one that this node dials. Suppose that a process was
-// started from a copy of a member's store, and has continued with an empty store. Both have the
-// same node ID, but this node keeps one stream per ID. It prefers the store that the catalog lists.
+// The request may come from another process than the one that this node dials. Suppose that a
+// process was started from a copy of a member's store, and has continued with an empty store. Both
+// have the same node ID, but this node keeps one stream per ID. It prefers the store that the
+// catalog lists.
 func (g *Gate) observeRequest(node catalog.NodeID, stream *netstream.Stream, theirs catalog.Report) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -16,8 +16,8 @@ import (
 // This file handles a store that is corrupt when it starts.
 //
 // Host.verify finds damaged files before anything is written. Starting the replicas can still find
-// that intact files do not fit together. Either way the node continues with a new store if the cluster
-// has other copies. An I/O error makes Open fail instead.
+// that intact files do not fit together. Either way the node continues with a new store if the
+// cluster has other copies. An I/O error makes Open fail instead.
 
 // verify implements datadir.Options.Verify.
 func (h *Host) verify(store string, s datadir.State) error {
@@ -42,8 +42,8 @@ func startError(dir string, err error) error {
 	return directoryError(dir, err)
 }
 
-// discardCause returns why the data must be discarded after a start has failed with err, or "" if it
-// must be kept.
+// discardCause returns why the data must be discarded after a start has failed with err, or "" if
+// it must be kept.
 func (h *Host) discardCause(id *datadir.Identity, err error) datadir.Cause {
 	switch {
 	case !id.State().Replaceable():

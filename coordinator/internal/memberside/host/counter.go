@@ -17,7 +17,8 @@ import (
 const (
 	// maxCounterLead is how far a token counter may be ahead of the clock without a warning.
 	maxCounterLead = time.Minute
-	// maxUnforcedLead is how far ahead of the clock an administrator may raise a counter without force.
+	// maxUnforcedLead is how far ahead of the clock an administrator may raise a counter without
+	// force.
 	maxUnforcedLead = 24 * time.Hour
 )
 
@@ -27,9 +28,9 @@ var errNoLeader = fmt.Errorf("%w: no leader is known", raftnode.ErrNotReady)
 // concurrent use.
 //
 // It sets RaiseCounter in every batch that the member proposes for a session. Only such a batch can
-// take a token, so an idle group needs no raise and writes nothing. The raise shares a log entry with
-// the batch, so no request can precede it or has to wait for it. A separate entry could be dropped
-// on its way to the leader while the batch after it arrives.
+// take a token, so an idle group needs no raise and writes nothing. The raise shares a log entry
+// with the batch, so no request can precede it or has to wait for it. A separate entry could be
+// dropped on its way to the leader while the batch after it arrives.
 type counterRaiser struct {
 	log    *slog.Logger
 	id     *datadir.Identity
@@ -41,9 +42,10 @@ type counterRaiser struct {
 func (cr *counterRaiser) propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error)) {
 	node := cr.raft.node()
 	// Suppose that a member starts with a clock that is years ahead, and has not heard from a peer
-	// yet. The median is then its own clock. If it found a leader just after reading that, the raise
-	// would commit, and could never be undone. Peers exchange their clocks before any Raft message,
-	// so a member that already knows a leader also knows the clock of another voter, if there is one.
+	// yet. The median is then its own clock. If it found a leader just after reading that, the
+	// raise would commit, and could never be undone. Peers exchange their clocks before any Raft
+	// message, so a member that already knows a leader also knows the clock of another voter, if
+	// there is one.
 	if node.Leader(group).Leader == 0 {
 		done(errNoLeader)
 		return

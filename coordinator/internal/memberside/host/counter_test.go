@@ -18,8 +18,8 @@ const clockOffset = 30 * 365 * 24 * time.Hour
 
 func trueReading() uint64 { return uint64(clock.TokenAt(time.Now().Add(clockOffset))) }
 
-// setClocks gives the nodes clocks in 2030, with the given errors. Later changes of skew take effect
-// at the next start.
+// setClocks gives the nodes clocks in 2030, with the given errors. Later changes of skew take
+// effect at the next start.
 func (cl *cluster) setClocks(skew map[nodeID]time.Duration) {
 	cl.configure = func(cfg *Config) {
 		offset := clockOffset + skew[cfg.Node]

@@ -22,7 +22,8 @@ func isFatal(err error) bool {
 }
 
 // stopReplicas stops the replicas for the rest of the life of the process, which continues through
-// the other members. It does not block, and does not use the disk. After Disconnect, it only records cause.
+// the other members. It does not block, and does not use the disk. After Disconnect, it only
+// records cause.
 //
 // The data is kept. Suppose that the storage network of two members fails for a second. If both
 // continued with empty stores, the cluster would lose its quorum for good, although the data of
@@ -50,9 +51,10 @@ func (h *Host) stopReplicas(cause error) {
 	h.log.Error("storage failed; continuing through the other members until this process is restarted", "cause", cause.Error())
 }
 
-// unreportedFailure returns the error with which Close reports a storage failure. One that occurs after
-// Disconnect or during Close does not appear in Health, so the application would otherwise not learn of it.
-// The result is nil if cause is nil, or if stopReplicas has reported a failure, which cause only repeats.
+// unreportedFailure returns the error with which Close reports a storage failure. One that occurs
+// after Disconnect or during Close does not appear in Health, so the application would otherwise
+// not learn of it. The result is nil if cause is nil, or if stopReplicas has reported a failure,
+// which cause only repeats.
 func (h *Host) unreportedFailure(cause error) error {
 	if cause == nil || h.storage.Err() != nil {
 		return nil
@@ -68,14 +70,16 @@ func (in *incarnation) hasOtherMembers() bool {
 
 // recordLateFailure keeps an I/O error of a stopping incarnation, so that Host.Close can report it.
 // A shortage does not count: the stop has only ended the wait for disk space or file descriptors.
-// If Host.restart replaces the incarnation, the error is dropped, and the next start uses the disk anew.
+// If Host.restart replaces the incarnation, the error is dropped, and the next start uses the disk
+// anew.
 func (in *incarnation) recordLateFailure(err error) {
 	if isIOError(err) && !osutil.IsShortage(err) {
 		in.lateFailure.Set(err)
 	}
 }
 
-// ioFailure returns the I/O error with which the replicas have failed, or else the late failure, or nil.
+// ioFailure returns the I/O error with which the replicas have failed, or else the late failure, or
+// nil.
 func (in *incarnation) ioFailure() error {
 	if node := in.raft.node(); node != nil && isIOError(node.Failure()) {
 		return node.Failure()

@@ -40,8 +40,8 @@
 //
 // # Storage failures
 //
-// Pebble and Dragonboat would end the process after an I/O error, so each layer keeps the error from
-// its library:
+// Pebble and Dragonboat would end the process after an I/O error, so each layer keeps the error
+// from its library:
 //
 //  1. Package raftlog hides the first write error from Pebble and discards all later writes. The
 //     files stay as a crash would have left them.
@@ -146,8 +146,8 @@ type Host struct {
 	storage   *pebbleutil.Latch // holds the storage failure; set by stopReplicas
 }
 
-// Open locks the data directory, creating it if necessary. It binds cfg.Listen, but does not contact
-// other nodes. If it fails, the caller must close cfg.Endpoint to release the address.
+// Open locks the data directory, creating it if necessary. It binds cfg.Listen, but does not
+// contact other nodes. If it fails, the caller must close cfg.Endpoint to release the address.
 func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if cfg.Env.Gauge == nil {
 		cfg.Env.Gauge = datadir.FreeBytes
@@ -377,8 +377,8 @@ func (h *Host) BeginHandover() {
 // handoverLogDelay keeps a normal handover from being logged.
 const handoverLogDelay = 10 * time.Second
 
-// WaitHandover implements protocol.Host. It logs what a long handover waits for, because the supervisor
-// may kill the process before the caller can log the result.
+// WaitHandover implements protocol.Host. It logs what a long handover waits for, because the
+// supervisor may kill the process before the caller can log the result.
 func (h *Host) WaitHandover(ctx context.Context) error {
 	began := time.Now()
 	var logged string
@@ -393,15 +393,18 @@ func (h *Host) WaitHandover(ctx context.Context) error {
 		// Count every node that has a stream to this one, and not only the spares. Otherwise:
 		//
 		//  1. All members are stopping, and the catalog exchanges each for a spare.
-		//  2. The successors are no longer spares, and have not answered the members' first dials yet.
-		//  3. Each member concludes that the whole cluster is stopping, and exits. The data is lost.
+		//  2. The successors are no longer spares, and have not answered the members' first dials
+		//     yet.
+		//  3. Each member concludes that the whole cluster is stopping, and exits. The data is
+		//     lost.
 		reports := in.gate.Reports()
 		in.gate.AddApplicants(reports, func(node catalog.NodeID) bool { return reports[node].Store == "" })
 		problem := c.HandoverProblem(h.cfg.Node, reports)
-		// A lost cluster cannot replace this node. If the node stayed until it was killed, its address
-		// could be silent just when the others are due to retire. It does stay until it has stored some
-		// progress, which takes 5 seconds. The others have then begun to count catalog.RetireAfter too, and
-		// go on while its address is silent; see catalog.Round.continuesLoss.
+		// A lost cluster cannot replace this node. If the node stayed until it was killed, its
+		// address could be silent just when the others are due to retire. It does stay until it has
+		// stored some progress, which takes 5 seconds. The others have then begun to count
+		// catalog.RetireAfter too, and go on while its address is silent; see
+		// catalog.Round.continuesLoss.
 		lost := in.id.State().Retiring.Lasted > 0 && !c.HasQuorum(reports)
 		if stopped := in.loops.ctx.Err() != nil; stopped || lost || problem == "" {
 			break

@@ -90,9 +90,10 @@ func (r *raftHandle) set(node *raftnode.Node) {
 	close(r.started)
 }
 
-// sinceBootstrap returns how long Raft has run in this process. It counts towards catalog.Times.Waited, so it must
-// not exceed the time since a recovered cluster stopped renewing leases. It does not: the bootstrap ends only
-// after every listed member has left that cluster, and Raft starts only after the bootstrap.
+// sinceBootstrap returns how long Raft has run in this process. It counts towards
+// catalog.Times.Waited, so it must not exceed the time since a recovered cluster stopped renewing
+// leases. It does not: the bootstrap ends only after every listed member has left that cluster, and
+// Raft starts only after the bootstrap.
 func (r *raftHandle) sinceBootstrap() time.Duration {
 	if r.node() == nil {
 		return 0

@@ -35,7 +35,8 @@ type administrator struct {
 	checkpoint atomic.Pointer[waitCheckpoint] // nil until the first call of plan
 }
 
-// A waitCheckpoint is a value of catalog.Catalog.Waited, and the time at which this process first saw it.
+// A waitCheckpoint is a value of catalog.Catalog.Waited, and the time at which this process first
+// saw it.
 type waitCheckpoint struct {
 	waited time.Duration
 	seen   time.Duration // see raftHandle.sinceBootstrap
@@ -177,8 +178,8 @@ func (a *administrator) commit(ctx context.Context, next *catalog.Catalog) error
 	return a.raft.node().Commit(ctx, catalog.StorageGroup, statemachine.SetCatalog{Version: next.Version, Data: next.Encode()})
 }
 
-// plan advances the catalog if this node leads the group that stores it. It asks for a retry while it
-// waits for time to pass, because that does not wake the loops.
+// plan advances the catalog if this node leads the group that stores it. It asks for a retry while
+// it waits for time to pass, because that does not wake the loops.
 func (a *administrator) plan(ctx context.Context) (retry bool) {
 	c := a.catalogs.latest()
 	reports := a.planningReports(c, a.gate.Reports())
@@ -194,9 +195,9 @@ func (a *administrator) plan(ctx context.Context) (retry bool) {
 	if c.Plan(reports, times) == c {
 		return retry || c.Wait > 0
 	}
-	// The reports may be older than c. Suppose that a member reports, then crashes, and the previous leader
-	// commits its exchange as c. Planning from the old report would cancel that exchange. So plan again,
-	// from reports that are newer than c.
+	// The reports may be older than c. Suppose that a member reports, then crashes, and the
+	// previous leader commits its exchange as c. Planning from the old report would cancel that
+	// exchange. So plan again, from reports that are newer than c.
 	reports = a.planningReports(c, refresh(ctx, a.gate, a.cfg.ElectionTimeout, a.gate.Reports()))
 	if next := c.Plan(reports, times); next != c {
 		a.cfg.Env.OnStep("update catalog")
@@ -209,19 +210,22 @@ func (a *administrator) plan(ctx context.Context) (retry bool) {
 	return true
 }
 
-// waited returns the value of catalog.Times.Waited: the progress that c records, and the time since this
-// process has seen it. The progress was measured before it was committed, so no time counts twice.
+// waited returns the value of catalog.Times.Waited: the progress that c records, and the time since
+// this process has seen it. The progress was measured before it was committed, so no time counts
+// twice.
 func (a *administrator) waited(c *catalog.Catalog) time.Duration {
 	waited := c.Waited
 	if last := a.checkpoint.Load(); last != nil && last.waited == c.Waited {
 		waited += a.raft.sinceBootstrap() - last.seen
 	}
-	// A process announces the yield as it asks, but yields only when its slowest question has been answered.
+	// A process announces the yield as it asks, but yields only when its slowest question has been
+	// answered.
 	sinceYield := a.gate.SinceYieldHeard() - seeds.Timeout
 	return max(0, min(waited, sinceYield))
 }
 
-// planningReports adds the spares and the members whose stores have failed to reports, which it returns.
+// planningReports adds the spares and the members whose stores have failed to reports, which it
+// returns.
 func (a *administrator) planningReports(c *catalog.Catalog, reports catalog.Reports) catalog.Reports {
 	for _, m := range c.Members {
 		if r := a.gate.Rejection(m.ID); r != nil && r.ByPeer && r.Code == protocol.CodeStorageFailed {

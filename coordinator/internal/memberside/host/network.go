@@ -94,7 +94,8 @@ func (in *incarnation) serveRelay(request *netstream.Request) {
 // checkAcceptedByPeers returns an error if rejected handshakes keep this member from a quorum that
 // may be working. The member then serves only admins. Otherwise:
 //
-//  1. A release gives both members and clients the wrong CA. The members' rollout stops at the first.
+//  1. A release gives both members and clients the wrong CA. The members' rollout stops at the
+//     first.
 //  2. The new clients can connect to that member, and so count as started.
 //  3. Their rollout replaces every client that could still take locks.
 func (in *incarnation) checkAcceptedByPeers() error {

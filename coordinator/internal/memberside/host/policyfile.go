@@ -39,8 +39,8 @@ type policyFile struct {
 	state  atomic.Pointer[policyFileState]
 }
 
-// newPolicyFile returns a File whose rules are unknown until Run has loaded them. If path is empty, they allow
-// everything. minTTL is passed to policy.Parse.
+// newPolicyFile returns a File whose rules are unknown until Run has loaded them. If path is empty,
+// they allow everything. minTTL is passed to policy.Parse.
 func newPolicyFile(path string, minTTL time.Duration, log *slog.Logger) *policyFile {
 	f := &policyFile{path: path, minTTL: minTTL, log: log}
 	f.state.Store(&policyFileState{Rules: &policy.Rules{Unknown: path != ""}})

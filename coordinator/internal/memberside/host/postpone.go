@@ -14,10 +14,10 @@ import (
 // This file postpones a start on a full disk.
 //
 // A running member whose disk fills up waits for space, and its process continues through the other
-// members. A restart must not turn that into an outage of the application. But a start has to write:
-// it stores its incarnation before any peer may see it, and Pebble creates files when it opens the
-// log. So the start is postponed. Its incarnation runs nothing and only tells the router where the
-// members are, and Host.run starts another once there is space.
+// members. A restart must not turn that into an outage of the application. But a start has to
+// write: it stores its incarnation before any peer may see it, and Pebble creates files when it
+// opens the log. So the start is postponed. Its incarnation runs nothing and only tells the router
+// where the members are, and Host.run starts another once there is space.
 
 // minStartBytes is the free space at which a postponed start is repeated. If the start needs more,
 // it waits like any other write; see raftdir.ShortageWaiter.
@@ -50,8 +50,9 @@ func (in *incarnation) postpone(cause error) {
 	wait.Notify(in.needsRestart)
 }
 
-// withoutRelay is the replicas of an incarnation whose relay has not started. If a postponed start offered
-// no replicas, the router would ignore its description of the cluster, and never find the other members.
+// withoutRelay is the replicas of an incarnation whose relay has not started. If a postponed start
+// offered no replicas, the router would ignore its description of the cluster, and never find the
+// other members.
 type withoutRelay struct{ protocol.Replicas }
 
 // RequestCredit implements protocol.LocalReplicas. Replicas that do not run give no answer.

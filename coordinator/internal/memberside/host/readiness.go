@@ -21,12 +21,13 @@ var (
 
 // readiness tells when an incarnation has become a full member whose replicas have caught up; see
 // catalog.Catalog.ReadyProblem. A spare is ready when the members can dial it and do not need it.
-// The result is then final. Otherwise a burst of writes or a rebalancing could make all members unready at once. Only one
-// goroutine at a time may call step.
+// The result is then final. Otherwise a burst of writes or a rebalancing could make all members
+// unready at once. Only one goroutine at a time may call step.
 type readiness struct {
 	catalogs *catalogStore
 	policies *policyFile
-	// restarted is the store with which a member has restarted, or "" if the store is new to the cluster.
+	// restarted is the store with which a member has restarted, or "" if the store is new to the
+	// cluster.
 	restarted catalog.StoreID
 
 	waiting atomic.Pointer[error] // nil once the member is ready
@@ -59,7 +60,8 @@ func (r *readiness) step(ctx context.Context) (retry bool) {
 	}
 	s := r.catalogs.id.State()
 	behind := r.catchUp(ctx, s.Catalog, s.Store)
-	// One copy of the reports serves all checks. A response that arrived after DialProblem must not satisfy IsCurrent.
+	// One copy of the reports serves all checks. A response that arrived after DialProblem must not
+	// satisfy IsCurrent.
 	reports := r.catalogs.gate.Reports()
 	problem := s.Catalog.ReadyProblem(s.Node, s.Store)
 	if s.Catalog.IsSpare(s.Node) {
@@ -72,8 +74,8 @@ func (r *readiness) step(ctx context.Context) (retry bool) {
 	case problem != "":
 		err = errors.New(problem)
 	case r.policies.State().Rules.Unknown:
-		// The running members keep their last valid policies after a bad edit of the file. If a rollout
-		// replaced them all, none would serve clients.
+		// The running members keep their last valid policies after a bad edit of the file. If a
+		// rollout replaced them all, none would serve clients.
 		err = errNoPolicies
 	case behind > 0:
 		err = fmt.Errorf("waiting for this member's replicas to catch up (%d left)", behind)
@@ -89,8 +91,8 @@ func (r *readiness) step(ctx context.Context) (retry bool) {
 	return behind > 0
 }
 
-// deleteOldStores is called when the member has become ready. A quorum has then committed a catalog in
-// which the member has no replica in another store, and no later catalog can give it one.
+// deleteOldStores is called when the member has become ready. A quorum has then committed a catalog
+// in which the member has no replica in another store, and no later catalog can give it one.
 func (r *readiness) deleteOldStores() {
 	deleted, err := r.catalogs.id.DeleteOldStores()
 	if err != nil {

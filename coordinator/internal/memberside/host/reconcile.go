@@ -27,9 +27,9 @@ type reconciler struct {
 	changed  *wait.Signal
 }
 
-// step does what the local replica's role requires. A leader changes the Raft
-// membership or upgrades the group. A learner reports whether it has caught up. Progress in Raft, such
-// as a learner applying entries, does not wake step, so it asks for a retry while a change is pending.
+// step does what the local replica's role requires. A leader changes the Raft membership or
+// upgrades the group. A learner reports whether it has caught up. Progress in Raft, such as a
+// learner applying entries, does not wake step, so it asks for a retry while a change is pending.
 func (r *reconciler) step(ctx context.Context) (retry bool) {
 	s := r.id.State()
 	g := s.Catalog.Groups[r.group-1]

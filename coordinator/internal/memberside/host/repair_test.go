@@ -9,7 +9,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
-// Nothing but the planner's own timer marks the end of the delay. A new leader does not start it again.
+// Nothing but the planner's own timer marks the end of the delay. A new leader does not start it
+// again.
 func TestRepair_InIdleCluster(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		const replaceAfter = time.Minute

@@ -42,8 +42,8 @@ func (r *replicas) Accepting() error {
 
 // Query implements protocol.Host.
 func (r *replicas) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (result protocol.Result, err error) {
-	// A blocking query takes three steps. An empty query brings the replica as far up to date as
-	// q requires. WaitKey then blocks while the key has the digest q.Key.Unchanged. Finally q itself
+	// A blocking query takes three steps. An empty query brings the replica as far up to date as q
+	// requires. WaitKey then blocks while the key has the digest q.Key.Unchanged. Finally q itself
 	// runs, on any state that is at least as recent as that of the first step.
 	if q.IsWatch() {
 		if result, err = r.Query(ctx, group, protocol.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex}); err == nil {

@@ -145,7 +145,8 @@ func (p *publisher) publish() {
 	report := p.reporter.report()
 	report.Connected = p.gate.Connected()
 	server := p.server.Load()
-	// Enforce the rules before the report says so. A server accepts no client until this has run once.
+	// Enforce the rules before the report says so. A server accepts no client until this has run
+	// once.
 	if rules := p.reporter.policies.State().Rules; server != nil && rules != p.enforced {
 		server.SetAccess(*rules)
 		p.enforced = rules

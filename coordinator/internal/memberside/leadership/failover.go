@@ -211,11 +211,13 @@ func (d *Failover) shouldCampaign(now time.Time, peers, unreachable []catalog.Re
 	// majority of its own. If both campaigned, they would split the vote. So wait for all
 	// reachable voters, but only briefly, because one of them may never suspect the leader.
 	//
-	// The wait exceeds protocol.PingInterval if the election timeout is above 560 ms. If it does not:
+	// The wait exceeds protocol.PingInterval if the election timeout is above 560 ms. If it does
+	// not:
 	//
 	//  1. Leader A is cut off. Its last ping reaches B and C, but not D and E.
 	//  2. D and E find A silent. B and C do so one interval later. All four are far apart.
-	//  3. The suspicions of D and E arrive, and give both B and C a majority. Each campaigns, because
-	//     the other's suspicion arrives one interval later. That happens in every group that A led.
+	//  3. The suspicions of D and E arrive, and give both B and C a majority. Each campaigns,
+	//     because the other's suspicion arrives one interval later. That happens in every group
+	//     that A led.
 	return complete || now.Sub(d.attempt.majority) >= d.election/waitDivisor
 }

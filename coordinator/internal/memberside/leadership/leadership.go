@@ -186,8 +186,8 @@ func (p *Planner) Plan(in Input) Plan {
 	return plan
 }
 
-// rotateBySet adds the same number to the rotations of all transfers of one replica set, and the next
-// number to those of the next set.
+// rotateBySet adds the same number to the rotations of all transfers of one replica set, and the
+// next number to those of the next set.
 func rotateBySet(c *catalog.Catalog, transfers []Transfer) {
 	if len(transfers) == 0 {
 		return

@@ -61,7 +61,8 @@ func lowDisk(in *Input) { in.LowDisk = true }
 func slow(in *Input)    { in.Slow = true }
 
 func TestPlan(t *testing.T) {
-	// changes maps a time in seconds, which are also election timeouts, to the changes at that time.
+	// changes maps a time in seconds, which are also election timeouts, to the changes at that
+	// time.
 	type changes map[int][]func(*Input)
 	for name, tc := range map[string]struct {
 		leaders []nodeID

@@ -46,14 +46,15 @@ const (
 	// sampleIntervals is the number of intervals that a sample covers, and for which it is valid.
 	//
 	// Suppose that all members stall in every second interval, but not in the same intervals. If a
-	// sample covered only the last interval, each member would compare its stall with a good interval
-	// of its peers, and all would become slow although none is worse than the others. A score
-	// rises only if stalls are less than penalty+1 intervals apart. A sample that holds the highest
-	// latency of that many intervals therefore includes a stall of every peer that stalls as often.
+	// sample covered only the last interval, each member would compare its stall with a good
+	// interval of its peers, and all would become slow although none is worse than the others. A
+	// score rises only if stalls are less than penalty+1 intervals apart. A sample that holds the
+	// highest latency of that many intervals therefore includes a stall of every peer that stalls
+	// as often.
 	sampleIntervals = penalty + 1
 
-	// A slow member recovers after minRecoveryIntervals consecutive good intervals. Suppose that it is
-	// slow only under the load of leading. It steps down, recovers, receives groups from leader
+	// A slow member recovers after minRecoveryIntervals consecutive good intervals. Suppose that it
+	// is slow only under the load of leading. It steps down, recovers, receives groups from leader
 	// balancing and becomes slow again. Each such relapse doubles the number of intervals, up to
 	// maxRecoveryIntervals, so that the cycle becomes rare.
 	minRecoveryIntervals = 10
@@ -147,10 +148,10 @@ func (d *OutlierDetector) isBad(latency time.Duration) bool {
 		latency += latency / 2
 	}
 	if len(d.peers) == 0 {
-		// A peer sends samples only while its log is written, so there may be nobody to compare with.
-		// Suppose that a leader's apply loop stalls and a holder then dies. The leader still sends
-		// heartbeats, so there is no election. It has not applied the holder's last renewal, so
-		// its Expire commands are outdated and have no effect. The key stays locked until this
+		// A peer sends samples only while its log is written, so there may be nobody to compare
+		// with. Suppose that a leader's apply loop stalls and a holder then dies. The leader still
+		// sends heartbeats, so there is no election. It has not applied the holder's last renewal,
+		// so its Expire commands are outdated and have no effect. The key stays locked until this
 		// member steps down, which must therefore not depend on samples.
 		return latency > stallElections*d.election
 	}

@@ -20,7 +20,8 @@ type Raft interface {
 	// Barrier makes one attempt to wait until the Table has applied every entry that was committed
 	// before the call.
 	Barrier(ctx context.Context, timeout time.Duration) error
-	// Propose submits a log entry without blocking, and calls done once it has been applied or given up.
+	// Propose submits a log entry without blocking, and calls done once it has been applied or
+	// given up.
 	Propose(data []byte, timeout time.Duration, done func(error))
 }
 
@@ -53,7 +54,8 @@ type leaderLoop struct {
 	raft  Raft
 	term  uint64 // term in which promote last succeeded
 	timer *time.Timer
-	// watched is when the proposal was planned whose result the loop waits for, or nil. See proposeDue.
+	// watched is when the proposal was planned whose result the loop waits for, or nil. See
+	// proposeDue.
 	watched atomic.Pointer[time.Time]
 }
 
@@ -123,9 +125,9 @@ func (l *leaderLoop) proposeDue() {
 		l.timer.Reset(0)
 		return
 	}
-	// The proposer repeats each command that has not been applied after repeatInterval. If a proposal of
-	// that age still has no result, commits are slow, and copies would make them slower. Discard the
-	// plan then. Its commands become due again, like any that are lost.
+	// The proposer repeats each command that has not been applied after repeatInterval. If a
+	// proposal of that age still has no result, commits are slow, and copies would make them
+	// slower. Discard the plan then. Its commands become due again, like any that are lost.
 	if since := l.watched.Load(); since != nil && time.Since(*since) >= l.cfg.repeatInterval() {
 		plan.Batches = nil
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Subscribers serializes all calls to a group's Sinks. It outlives the group's local replicas, and is
-// safe for concurrent use.
+// Subscribers serializes all calls to a group's Sinks. It outlives the group's local replicas, and
+// is safe for concurrent use.
 type Subscribers struct {
 	bootstrap statemachine.Bootstrap
 	stopped   atomic.Bool

@@ -1,6 +1,6 @@
 // Package locktable drives the lock table of one replica. It applies committed entries to a
-// statemachine.Machine, reports each session's events to its subscriber, and, on the leader, proposes
-// the commands that package expiry schedules.
+// statemachine.Machine, reports each session's events to its subscriber, and, on the leader,
+// proposes the commands that package expiry schedules.
 //
 //	Raft.Propose -> Raft log -> Table.Apply -> Sink.Applied
 //	     ^                           |
@@ -14,8 +14,8 @@
 //  1. A Sink receives batches in log order, and its calls never overlap.
 //  2. Every replica skips a malformed entry in the same way.
 //  3. The leader loop proposes only after a barrier in the current term.
-//  4. Once Config.Failure is set, the machine is neither changed, read nor encoded. It may be in the
-//     middle of an entry, and it lacks the entries that Apply has ignored since.
+//  4. Once Config.Failure is set, the machine is neither changed, read nor encoded. It may be in
+//     the middle of an entry, and it lacks the entries that Apply has ignored since.
 package locktable
 
 import (
@@ -57,7 +57,8 @@ type Config struct {
 // Table is the lock table of one replica. It is safe for concurrent use, except that the calls of
 // Apply and Restore must not overlap.
 //
-// Locks are acquired in this order: Subscribers.mu or a lock of watchers, then mu, then proposer.mu.
+// Locks are acquired in this order: Subscribers.mu or a lock of watchers, then mu, then
+// proposer.mu.
 type Table struct {
 	cfg      Config
 	watchers keyWatchers
@@ -121,8 +122,8 @@ func (t *Table) Restore(snapshot []byte) error {
 	return nil
 }
 
-// View calls fn with the machine under the read lock, which blocks Apply. After a failure it returns
-// that error instead.
+// View calls fn with the machine under the read lock, which blocks Apply. After a failure it
+// returns that error instead.
 func (t *Table) View(fn func(*statemachine.Machine)) error {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -142,11 +143,13 @@ type Entry struct {
 	events []statemachine.Event
 }
 
-// maxDecodedBytes is the size of the entries at which Apply stops decoding ahead. A replica that has fallen
-// behind gets up to 64 MiB in one call, and the commands and events of an entry can take 24 times its size.
+// maxDecodedBytes is the size of the entries at which Apply stops decoding ahead. A replica that
+// has fallen behind gets up to 64 MiB in one call, and the commands and events of an entry can take
+// 24 times its size.
 const maxDecodedBytes = 64 << 10
 
-// Apply applies entries, which it modifies, and delivers their events. It does nothing after a failure.
+// Apply applies entries, which it modifies, and delivers their events. It does nothing after a
+// failure.
 func (t *Table) Apply(entries []Entry) {
 	for len(entries) > 0 {
 		count := 0
@@ -186,8 +189,8 @@ func (t *Table) decodeAndApply(entries []Entry) {
 	}
 }
 
-// modify calls fn while holding mu, and reports whether there has been no failure. If fn panics, the
-// failure is set before a reader gets the lock.
+// modify calls fn while holding mu, and reports whether there has been no failure. If fn panics,
+// the failure is set before a reader gets the lock.
 func (t *Table) modify(fn func()) (ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -72,7 +72,8 @@ func batch(t testing.TB, index statemachine.Index, commands ...statemachine.Comm
 	return Entry{Index: index, Data: data}
 }
 
-// acquireMany returns n commands for the seqs from first on. Each has its own key, or shares the given one.
+// acquireMany returns n commands for the seqs from first on. Each has its own key, or shares the
+// given one.
 func acquireMany(first statemachine.Seq, n int, sharedKey string) (commands []statemachine.Command) {
 	for seq := first; len(commands) < n; seq++ {
 		claim := statemachine.Claim{Key: fmt.Sprint("key-", seq), Mode: statemachine.Exclusive}

@@ -13,8 +13,8 @@ import (
 type keyWatchers struct {
 	changed wait.Keyed // notified when the holders of a key change
 	// checkMu serializes the checks of WaitKey, or the apply loop would wait for thousands of them
-	// at once. largeCheckMu does the same for keys with many holders. Those checks are slow, and with
-	// a single lock, one client's watches would delay everyone else's.
+	// at once. largeCheckMu does the same for keys with many holders. Those checks are slow, and
+	// with a single lock, one client's watches would delay everyone else's.
 	checkMu      sync.Mutex
 	largeCheckMu sync.Mutex
 }

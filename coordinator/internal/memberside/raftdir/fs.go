@@ -12,8 +12,8 @@ import (
 
 // NewFS returns the file system for Dragonboat's own files. Only the owner has access to what it
 // creates, whatever the umask. An operation that fails for lack of disk space, file descriptors or
-// kernel memory is repeated; see [ShortageWaiter]. fs must use the operating system's file system, and
-// nil means just that.
+// kernel memory is repeated; see [ShortageWaiter]. fs must use the operating system's file system,
+// and nil means just that.
 func NewFS(fs vfs.FS, w *ShortageWaiter) vfs.FS { return waitingFS{cmp.Or(fs, vfs.Default), w} }
 
 type waitingFS struct {

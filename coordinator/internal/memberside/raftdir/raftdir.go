@@ -103,9 +103,9 @@ func checkHostName(host string) error {
 
 // linkHost creates the symlink for host and removes those of earlier host names.
 //
-// A tool that follows links, such as scp, turns the symlink into a second copy of the replicas when it moves the
-// directory. Dragonboat would use that copy, which Verify has not read, so linkHost removes it too. Verify
-// has checked that replicasDir is complete.
+// A tool that follows links, such as scp, turns the symlink into a second copy of the replicas when
+// it moves the directory. Dragonboat would use that copy, which Verify has not read, so linkHost
+// removes it too. Verify has checked that replicasDir is complete.
 func linkHost(dir, host string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -180,8 +180,8 @@ func (d Dir) writeMetadata(stepWorkers uint64) error {
 		writeMetadataFile(d.Path, deploymentFile, raftpb.MustMarshal(&status)))
 }
 
-// checkMetadata rejects the metadata files of another cluster or node, and their absence if replicas
-// have run. Dragonboat checks the remaining fields.
+// checkMetadata rejects the metadata files of another cluster or node, and their absence if
+// replicas have run. Dragonboat checks the remaining fields.
 func (d Dir) checkMetadata() error { return cmp.Or(d.checkDeployment(), d.checkIdentity()) }
 
 func (d Dir) checkDeployment() error {

@@ -26,16 +26,17 @@ const (
 	warnInterval  = 10 * time.Second
 )
 
-// A ShortageWaiter repeats operations that fail because of a shortage. It is safe for concurrent use.
+// A ShortageWaiter repeats operations that fail because of a shortage. It is safe for concurrent
+// use.
 type ShortageWaiter struct {
 	log     *slog.Logger
 	warn    rate.Sometimes
 	enabled atomic.Bool
 }
 
-// NewShortageWaiter returns a ShortageWaiter that passes on all errors until Enable is called. A node that meets a
-// shortage while it starts thus fails with the cause, instead of hanging. The logger must
-// not block.
+// NewShortageWaiter returns a ShortageWaiter that passes on all errors until Enable is called. A
+// node that meets a shortage while it starts thus fails with the cause, instead of hanging. The
+// logger must not block.
 func NewShortageWaiter(log *slog.Logger) *ShortageWaiter {
 	return &ShortageWaiter{log: log, warn: rate.Sometimes{Interval: warnInterval}}
 }

@@ -54,8 +54,8 @@ type Snapshot struct {
 // State returns a copy of what the state machine has written.
 func (s Snapshot) State() []byte { return slices.Concat(s.state...) }
 
-// ReadSnapshot reads and verifies a snapshot file. The error wraps ErrCorrupt if the file is missing
-// or damaged. A nil fs means the operating system's file system.
+// ReadSnapshot reads and verifies a snapshot file. The error wraps ErrCorrupt if the file is
+// missing or damaged. A nil fs means the operating system's file system.
 func ReadSnapshot(fs vfs.FS, path string) (Snapshot, error) {
 	file, err := cmp.Or(fs, vfs.Default).Open(path)
 	if errors.Is(err, os.ErrNotExist) {

@@ -117,7 +117,8 @@ func checkPebbleFormat(fsys vfs.FS, path string) error {
 // checkFormat verifies the format record, or writes it if the store is empty. Every
 // version syncs the record first, so a store that has other keys without it is corrupt:
 //
-//  1. The record is in the first WAL. Pebble starts a second one, but has not flushed the first yet.
+//  1. The record is in the first WAL. Pebble starts a second one, but has not flushed the first
+//     yet.
 //  2. The power fails, so pebbleutil.SyncedFile does not list the first WAL.
 //  3. That WAL is deleted. Verify finds nothing wrong, and Pebble replays only the second.
 //

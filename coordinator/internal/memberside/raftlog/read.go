@@ -128,7 +128,8 @@ func (s *Store) ReadRaftState(group, replica, snapshot uint64) (raftio.RaftState
 	return state, nil
 }
 
-// State returns a replica's hard state and the index at which its log ends. Both are zero if it has no log.
+// State returns a replica's hard state and the index at which its log ends. Both are zero if it has
+// no log.
 func (s *Store) State(group, replica uint64) (state raftpb.State, last uint64, err error) {
 	if err := s.enter(); err != nil {
 		return raftpb.State{}, 0, err

@@ -16,7 +16,8 @@ import (
 
 func TestVerify_DetectsDamage(t *testing.T) {
 	disk := vfs.NewCrashableMem()
-	// A small memtable would make Pebble recycle a WAL, which then ends with bytes that it does not need.
+	// A small memtable would make Pebble recycle a WAL, which then ends with bytes that it does not
+	// need.
 	s, err := open(testDir, Options{FS: disk}, memTableBytes)
 	require.NoError(t, err)
 	save(t, s, update(raftpb.State{Term: 1}, entries(1, 1, 500)...)) // several blocks, of which a lookup reads one

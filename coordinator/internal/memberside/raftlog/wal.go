@@ -103,7 +103,8 @@ const fileCheckInterval = 100 * time.Millisecond
 //
 // It does not look after every sync. Once a file's times have been read, Linux 6.13 and later give
 // the next write a new timestamp, and the sync that follows may have to write the inode too. The
-// entries that are acknowledged in between are lost as if the file had been deleted that much later.
+// entries that are acknowledged in between are lost as if the file had been deleted that much
+// later.
 func (f *paddedFile) checkPresent() error {
 	if time.Since(f.checked) < fileCheckInterval {
 		return nil

@@ -13,8 +13,8 @@ const barrierSpacing = 2 * time.Millisecond
 // zero value is ready to use.
 //
 // Dragonboat queues a few thousand ReadIndex requests and refuses the rest. With one for each read,
-// a client that has 20,000 reads in progress would make those of other clients fail, and so would the
-// barrier after which a new leader starts to expire leases.
+// a client that has 20,000 reads in progress would make those of other clients fail, and so would
+// the barrier after which a new leader starts to expire leases.
 //
 // A read must not join a barrier that is already running. Suppose that the barrier has obtained the
 // commit index 10. Entry 11 then commits, its proposer learns of that through another member, and

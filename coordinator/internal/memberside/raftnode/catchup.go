@@ -40,12 +40,13 @@ func (s *catchUpSender) start(r *replica, f *follower, c *catchUp) {
 // run sends the message and waits for the response.
 //
 // No time limit suits every link, so a message is never repeated because it is late. But Dragonboat
-// drops messages when it is busy, and a stream can break. A follow-up without entries is therefore sent once
-// per election timeout. It arrives after the message, so its response shows whether the follower
-// has the entries.
+// drops messages when it is busy, and a stream can break. A follow-up without entries is therefore
+// sent once per election timeout. It arrives after the message, so its response shows whether the
+// follower has the entries.
 //
-// A partial acknowledgment causes the first follow-up at once. Suppose that C is syncing entry 11, which it knows to be
-// committed, when A resends 11 to 20. C ignores that message and acknowledges 11. A would wait for an election timeout.
+// A partial acknowledgment causes the first follow-up at once. Suppose that C is syncing entry 11,
+// which it knows to be committed, when A resends 11 to 20. C ignores that message and
+// acknowledges 11. A would wait for an election timeout.
 func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower, c *catchUp) {
 	address, err := s.cfg.Resolve(f.id.Node())
 	if err != nil {

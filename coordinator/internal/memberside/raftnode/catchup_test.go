@@ -10,7 +10,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// beginCatchUp restarts the slow follower with entries to receive, and waits until they are on their way.
+// beginCatchUp restarts the slow follower with entries to receive, and waits until they are on
+// their way.
 func (c *slowCluster) beginCatchUp() {
 	c.slow.stop()
 	c.fill(1, mebibyte)

@@ -56,7 +56,8 @@ type Config struct {
 	DetectSlow bool
 	// PeerSlow returns a member's last known Node.Slow. If nil, no peer is slow.
 	PeerSlow func(statemachine.NodeID) bool
-	// PeerDraining returns a member's last known catalog.Report.Draining. If nil, no peer is draining.
+	// PeerDraining returns a member's last known catalog.Report.Draining. If nil, no peer is
+	// draining.
 	PeerDraining func(statemachine.NodeID) bool
 	// ElectionTimeout is the Raft election timeout. A follower campaigns after about
 	// one to two timeouts without a heartbeat. It is rounded down to a multiple of
@@ -142,8 +143,8 @@ const (
 	heartbeatTicks = 1
 
 	commitShards = 1 // unused while NotifyCommit is off
-	// snapshotShards is the number of replicas that save or load a snapshot at a time. Each needs memory for
-	// the encoded table, and one that loads also has two tables.
+	// snapshotShards is the number of replicas that save or load a snapshot at a time. Each needs
+	// memory for the encoded table, and one that loads also has two tables.
 	snapshotShards = 1
 	// closeShards is the number of replicas that close concurrently. Dragonboat
 	// allows 5 s for all of them.

@@ -21,12 +21,13 @@ import (
 // history and serves a different state.
 //
 // So A compares each Replicate message and snapshot with its committed entries. If they differ, it
-// ignores the sender, even after a restart, and reports the conflict. An operator must then recover the
-// cluster.
+// ignores the sender, even after a restart, and reports the conflict. An operator must then recover
+// the cluster.
 //
 // No replica gives up its data, because both sides see the same evidence. A may still consider
 // itself the leader, so that C finds the same conflict in A's messages. Nor can a quorum decide. A
-// store holds all groups of its member, and different histories may have the quorum in different groups.
+// store holds all groups of its member, and different histories may have the quorum in different
+// groups.
 
 // entryID identifies a log entry.
 //
@@ -46,14 +47,16 @@ func idOf(e *raftpb.Entry) entryID {
 // recentCovered is the number of entries in recentEntries that replica.raftLog covers too.
 const recentCovered = 32
 
-// recentEntries holds the IDs of the last entries of a log: those that replica.raftLog does not cover yet, and a few
-// more, so that most messages need no read from the log store. It is safe for concurrent use.
+// recentEntries holds the IDs of the last entries of a log: those that replica.raftLog does not
+// cover yet, and a few more, so that most messages need no read from the log store. It is safe for
+// concurrent use.
 type recentEntries struct {
 	mu  sync.Mutex
 	ids []entryID // consecutive
 }
 
-// observe records an update that is about to be written. uncovered is the number of entries that replica.raftLog lacks.
+// observe records an update that is about to be written. uncovered is the number of entries that
+// replica.raftLog lacks.
 func (re *recentEntries) observe(u *raftpb.Update, uncovered int) {
 	re.mu.Lock()
 	defer re.mu.Unlock()
@@ -79,7 +82,8 @@ func (re *recentEntries) get(index uint64) (entryID, bool) {
 	return re.ids[index-re.ids[0].index], true
 }
 
-// termAt returns the term of r's durable entry at index, or false if it has none. r must be running.
+// termAt returns the term of r's durable entry at index, or false if it has none. r must be
+// running.
 func (r *replica) termAt(index uint64) (uint64, bool) {
 	// A replica that is behind routinely gets announcements of entries that it lacks. Dragonboat
 	// would log an error for each lookup past the end of the log.
@@ -168,10 +172,11 @@ func addPreviousKey(r *replica, m *raftpb.Message) {
 //
 // SAFETY. A false report would cut off a good replica. There is none unless a member has lost
 // acknowledged state. The saved commit index covers only entries that were committed in the saved
-// term or before. By Raft's Leader Completeness property, the leader of that term or a later one has
-// them all. The leader of an earlier term may not, but Dragonboat ignores its messages. The entries
-// are saved before the commit index that covers them is published, and never change afterwards.
-// And by the Log Matching property, an index and a term identify one entry, committed or not.
+// term or before. By Raft's Leader Completeness property, the leader of that term or a later one
+// has them all. The leader of an earlier term may not, but Dragonboat ignores its messages. The
+// entries are saved before the commit index that covers them is published, and never change
+// afterwards. And by the Log Matching property, an index and a term identify one entry, committed
+// or not.
 func (mr *messageRules) detectConflict(r *replica, m *raftpb.Message) bool {
 	state := r.saved.Load()
 	if state == nil || m.Term < state.Term {
@@ -204,8 +209,9 @@ func (mr *messageRules) detectConflict(r *replica, m *raftpb.Message) bool {
 }
 
 // detectSecondLeader reports whether a heartbeat is of a term in which r leads, and if so records a
-// conflict. In the history above, the copy can vote again in A's term, and elect C. A and C then both
-// count B for their quorums. In an idle group they send no entries, so detectConflict finds nothing.
+// conflict. In the history above, the copy can vote again in A's term, and elect C. A and C then
+// both count B for their quorums. In an idle group they send no entries, so detectConflict finds
+// nothing.
 func (r *replica) detectSecondLeader(heartbeat *raftpb.Message) bool {
 	leader, leads := r.leader.get()
 	if !leads || leader.Term != heartbeat.Term {
@@ -226,7 +232,8 @@ func (mr *messageRules) detectSnapshotConflict(r *replica, chunk *raftpb.Chunk) 
 	return mr.checkEntry(r, chunk.From, entryID{index: chunk.Index, term: chunk.Term}, state.Commit)
 }
 
-// checkEntry reports whether a peer's entry contradicts r's log. If so, r begins to ignore the peer.
+// checkEntry reports whether a peer's entry contradicts r's log. If so, r begins to ignore the
+// peer.
 func (mr *messageRules) checkEntry(r *replica, from uint64, theirs entryID, commit uint64) bool {
 	if !r.contradicts(theirs, commit) {
 		return false

@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// newConflictInbound returns a node whose replica of group 2 is in term 5. It has entries 1 to 10 of
-// term 4, and has committed 8. Entry 8 has the key 88.
+// newConflictInbound returns a node whose replica of group 2 is in term 5. It has entries 1 to 10
+// of term 4, and has committed 8. Entry 8 has the key 88.
 func newConflictInbound() (*testInbound, *replica) {
 	c := newTestInbound()
 	c.rules.election = election

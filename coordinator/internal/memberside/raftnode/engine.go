@@ -114,8 +114,8 @@ func (e *engine) poll(ctx context.Context, done func() bool) {
 	}
 }
 
-// sendHeartbeats makes a leader send heartbeats before its next tick, by starting a ReadIndex request.
-// If Dragonboat refuses the request, other reads are pending and have the same effect.
+// sendHeartbeats makes a leader send heartbeats before its next tick, by starting a ReadIndex
+// request. If Dragonboat refuses the request, other reads are pending and have the same effect.
 func (e *engine) sendHeartbeats(r *replica) {
 	if !e.guard.enter() {
 		return
@@ -180,8 +180,8 @@ func (e *engine) propose(group statemachine.GroupID, data []byte, timeout time.D
 	}()
 }
 
-// await waits for the result of a proposal or barrier. The elected channel is closed when the replica
-// learns of a new leader. The error is ErrClosed, ErrNotReady or the cause of ctx.
+// await waits for the result of a proposal or barrier. The elected channel is closed when the
+// replica learns of a new leader. The error is ErrClosed, ErrNotReady or the cause of ctx.
 //
 // A request that was forwarded to the previous leader may be lost, and Dragonboat would
 // report that only at the timeout. Package relay limits the proposals in flight, so lost

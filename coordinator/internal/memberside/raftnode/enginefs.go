@@ -139,7 +139,8 @@ func (f *snapshotFile) Read(p []byte) (int, error) {
 
 func (f *snapshotFile) Close() error { return nil }
 
-// errInvalidSnapshot means that a received snapshot cannot be installed. It fails only the transfer.
+// errInvalidSnapshot means that a received snapshot cannot be installed. It fails only the
+// transfer.
 var errInvalidSnapshot = errors.New("raftnode: invalid snapshot")
 
 // Rename verifies a received snapshot. Dragonboat renames its directory when the last chunk is on

@@ -16,9 +16,9 @@ import (
 // the Node fails: it records the first cause, sends and receives nothing more, and must be closed.
 // Each worker is kept from ending the process in its own way:
 //
-//   - A step worker gets the error from logWriter, for a background write in its next step. It panics, but Dragonboat
-//     recovers and ends the worker; see newEngineFS. The worker thus never sends the
-//     acknowledgments that follow a write.
+//   - A step worker gets the error from logWriter, for a background write in its next step. It
+//     panics, but Dragonboat recovers and ends the worker; see newEngineFS. The worker thus never
+//     sends the acknowledgments that follow a write.
 //   - An apply worker or snapshot worker never sees the error. The state machine and the log
 //     report success and do nothing; see stateMachine and timedLog.
 //   - A goroutine that sends a snapshot never sees an error either; see snapshotFile.

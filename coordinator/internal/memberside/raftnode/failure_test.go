@@ -155,8 +155,8 @@ func (f hookedFS) OpenDir(name string) (vfs.File, error) {
 	return f.FS.OpenDir(name)
 }
 
-// Dragonboat does not learn that the sync of a snapshot's directory has failed. It goes on to remove
-// the previous snapshot and to truncate the log.
+// Dragonboat does not learn that the sync of a snapshot's directory has failed. It goes on to
+// remove the previous snapshot and to truncate the log.
 func TestFailure_FailedSnapshotKeepsLog(t *testing.T) {
 	simulate(t, "sole voter", func(t *testing.T) {
 		v := newVictim()
@@ -265,7 +265,8 @@ func (f failingReceiveFS) Create(name string) (vfs.File, error) {
 	return f.FS.Create(name)
 }
 
-// Dragonboat reads and removes the file on a goroutine of its transport, and panics after any error.
+// Dragonboat reads and removes the file on a goroutine of its transport, and panics after any
+// error.
 func TestFailure_SendingSnapshot(t *testing.T) {
 	// lagging returns a cluster in which node 3 is stopped and needs a snapshot from node 1.
 	lagging := func(t *testing.T, options ...option) *slowCluster {

@@ -27,30 +27,31 @@ import (
 // messages take Raft's stream unchanged. A follower that a commit waits for normally has none.
 // Otherwise the entries take a catch-up stream, which delays no heartbeat, one message at a time.
 //
-// One such message can be wasted. C commits an entry, and stops before A has its acknowledgment. A's
-// first message after the restart begins with that entry. Raft ignores a message that begins with a
-// committed entry, and answers with the commit index, so A sends the other entries again.
+// One such message can be wasted. C commits an entry, and stops before A has its acknowledgment.
+// A's first message after the restart begins with that entry. Raft ignores a message that begins
+// with a committed entry, and answers with the commit index, so A sends the other entries again.
 
 const (
-	// slowLinkBytesPerSecond is the slowest link on which catching up must cause no election, 1 Mbit/s.
+	// slowLinkBytesPerSecond is the slowest link on which catching up must cause no election, 1
+	// Mbit/s.
 	slowLinkBytesPerSecond = 125_000
 	// catchUpBytes is how much Dragonboat reads from the log for one message. A follower catches
 	// up by at most this much per round trip.
 	catchUpBytes = 1 << 20
 	// catchUpIdleElections is how long a follower still counts as catching up after a response, in
-	// election timeouts. It applies to the response to a catch-up message, and to all responses of a
-	// follower that has needed a snapshot. The next response normally follows within a tick.
+	// election timeouts. It applies to the response to a catch-up message, and to all responses of
+	// a follower that has needed a snapshot. The next response normally follows within a tick.
 	catchUpIdleElections = 10
 )
 
-// maxOverdueBytes returns the limit for the overdue entries of all groups on Raft's stream to one peer.
-// Heartbeats wait behind them, on a slow link for a third of the election timeout.
+// maxOverdueBytes returns the limit for the overdue entries of all groups on Raft's stream to one
+// peer. Heartbeats wait behind them, on a slow link for a third of the election timeout.
 func (t timing) maxOverdueBytes() int {
 	return int(slowLinkBytesPerSecond * t.election.Seconds() / 3)
 }
 
-// peerOverdueBytes returns the size of the overdue entries on Raft's stream to a peer, in the groups
-// other than except's.
+// peerOverdueBytes returns the size of the overdue entries on Raft's stream to a peer, in the
+// groups other than except's.
 func (gs groupTable) peerOverdueBytes(peer statemachine.NodeID, except *replica) (bytes int) {
 	for r := range gs.replicas {
 		leader, leads := r.leader.get()
@@ -312,17 +313,18 @@ func (f *follower) recordSentLocked(entries []raftpb.Entry, overdue int) {
 	f.inFlight = append(f.inFlight, sentEntries{last: last, bytes: bytes})
 }
 
-// extendRetention is called for each response to a heartbeat, to entries or to a snapshot. A follower
-// that has needed a snapshot counts as catching up for as long as it responds, because the leader
-// cannot tell when the installation ends. Suppose that it counted only until it had acknowledged all
-// entries:
+// extendRetention is called for each response to a heartbeat, to entries or to a snapshot. A
+// follower that has needed a snapshot counts as catching up for as long as it responds, because the
+// leader cannot tell when the installation ends. Suppose that it counted only until it had
+// acknowledged all entries:
 //
 //  1. Follower C stores a snapshot from leader A, and begins to install it.
 //  2. C acknowledges the snapshot and the entries that follow, so A considers it up to date.
-//  3. C cannot apply those entries yet. When its queue of committed entries is half full, Dragonboat
-//     on C ignores all Replicate messages. It still answers heartbeats.
+//  3. C cannot apply those entries yet. When its queue of committed entries is half full,
+//     Dragonboat on C ignores all Replicate messages. It still answers heartbeats.
 //  4. A truncates its log.
-//  5. C completes the installation. The next entry that it needs is gone, so A sends another snapshot.
+//  5. C completes the installation. The next entry that it needs is gone, so A sends another
+//     snapshot.
 //
 // After the installation the rule costs little, because only unacknowledged entries are retained.
 func (f *follower) extendRetention(t timing) {
@@ -364,8 +366,8 @@ func (f *follower) recordResponse(m *raftpb.Message, t timing) {
 func lastEntry(m *raftpb.Message) *raftpb.Entry { return &m.Entries[len(m.Entries)-1] }
 
 // acceptHeartbeatResp reports whether Dragonboat may receive a heartbeat response. While a catch-up
-// message is unacknowledged, it accepts one per interval. Dragonboat reads that message from the log
-// again for each response, and every linearizable read causes a response.
+// message is unacknowledged, it accepts one per interval. Dragonboat reads that message from the
+// log again for each response, and every linearizable read causes a response.
 func (f *follower) acceptHeartbeatResp(interval time.Duration) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

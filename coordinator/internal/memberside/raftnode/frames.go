@@ -77,9 +77,9 @@ func (r Route) Routing() Route { return r }
 type PingMessage struct {
 	To   statemachine.NodeID `cbor:"1,keyasint"`
 	Sent time.Duration       `cbor:"2,keyasint"` // since the sender's start
-	// Echo is the Sent of the recipient's last ping, plus the time since that ping arrived. The recipient
-	// subtracts it from its own time to get the round-trip time, as in RFC 3550, section 6.4.1. It is 0
-	// if no new ping has arrived.
+	// Echo is the Sent of the recipient's last ping, plus the time since that ping arrived. The
+	// recipient subtracts it from its own time to get the round-trip time, as in RFC 3550, section
+	// 6.4.1. It is 0 if no new ping has arrived.
 	Echo time.Duration `cbor:"3,keyasint,omitempty"`
 	// HasSample is set if Latency and Slow hold the sender's leadership.LatencySample.
 	HasSample bool          `cbor:"4,keyasint,omitempty"`
@@ -88,7 +88,8 @@ type PingMessage struct {
 	Idle      bool          `cbor:"7,keyasint,omitempty"` // the next ping may take long; see pinger
 }
 
-// SuspicionMessage states that the sender finds its leader down. It has the fields of a leadership.Suspicion.
+// SuspicionMessage states that the sender finds its leader down. It has the fields of a
+// leadership.Suspicion.
 type SuspicionMessage struct {
 	Route    `cbor:"1,keyasint"`
 	Leader   catalog.ReplicaID `cbor:"2,keyasint"`
@@ -106,8 +107,8 @@ type CommitMessage struct {
 	EntryTerm uint64 `cbor:"4,keyasint"` // of the entry at Index
 }
 
-// HeartbeatMessage is an extra heartbeat from the leader of Term, or an extra response to that leader.
-// It confirms neither an entry nor a read.
+// HeartbeatMessage is an extra heartbeat from the leader of Term, or an extra response to that
+// leader. It confirms neither an entry nor a read.
 type HeartbeatMessage struct {
 	Route    `cbor:"1,keyasint"`
 	Term     uint64 `cbor:"2,keyasint"`

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// A voter is reported once it has been behind or unresponsive for lagElections election timeouts, and
-	// for at least minLagTime. A working one responds within an election timeout, or it would also
-	// lose its leader.
+	// A voter is reported once it has been behind or unresponsive for lagElections election
+	// timeouts, and for at least minLagTime. A working one responds within an election timeout, or
+	// it would also lose its leader.
 	lagElections = 2
 	minLagTime   = time.Second
 	// stallFactor multiplies that time for a voter that responds but makes no progress. It allows
@@ -308,7 +308,8 @@ func (r *replica) checkLag(writingSince time.Time) []catalog.Lag {
 	replicas := r.layout().Replicas
 	for _, peer := range replicas {
 		// A replica that is joining or leaving may not be in the Raft membership. One whose member
-		// has a new directory does not respond because it is gone, which says nothing about that member.
+		// has a new directory does not respond because it is gone, which says nothing about that
+		// member.
 		replaced := slices.ContainsFunc(replicas, func(other catalog.Replica) bool {
 			return other.ID.Node() == peer.ID.Node() && other.ID > peer.ID
 		})

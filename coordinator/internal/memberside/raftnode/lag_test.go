@@ -31,8 +31,8 @@ func TestLagMonitor_IgnoresEntriesInFlight(t *testing.T) {
 	l := newLagMonitor(time.Second)
 	commit := uint64(entriesPerCheck)
 	l.reset(term, commit)
-	// In check, the follower acknowledges the log up to commit-missing. The leader then commits more
-	// entries, which are still in flight when it checks the follower.
+	// In check, the follower acknowledges the log up to commit-missing. The leader then commits
+	// more entries, which are still in flight when it checks the follower.
 	check := func(missing uint64) []catalog.Lag {
 		l.observe(follower, &raftpb.Message{Type: raftpb.ReplicateResp, Term: term, LogIndex: commit - missing})
 		commit += entriesPerCheck

@@ -11,9 +11,9 @@ import (
 // outlier. Slow never blocks.
 func (n *Node) Slow() bool { return n != nil && n.health.isSlow() }
 
-// latencyMonitor drives the node's leadership.OutlierDetector. It measures in intervals of one election
-// timeout, in which it finds the longest log write, apply and timer delay. Only a write to the log
-// starts an interval, because a slow disk looks healthy while it is idle.
+// latencyMonitor drives the node's leadership.OutlierDetector. It measures in intervals of one
+// election timeout, in which it finds the longest log write, apply and timer delay. Only a write to
+// the log starts an interval, because a slow disk looks healthy while it is idle.
 //
 // It is used only by pinger.run.
 type latencyMonitor struct {
@@ -45,7 +45,8 @@ func newLatencyMonitor(n *Node, writes *writeMonitor) *latencyMonitor {
 	}
 }
 
-// addSample adds this node's sample to a ping, during an interval. At other times it may be outdated.
+// addSample adds this node's sample to a ping, during an interval. At other times it may be
+// outdated.
 func (l *latencyMonitor) addSample(ping *PingMessage) {
 	if l.measuring {
 		sample := l.detector.Sample()
@@ -79,8 +80,9 @@ func (l *latencyMonitor) step(now time.Time, late time.Duration) {
 	case l.measuring:
 		busy := l.endInterval(now)
 		l.measuring = busy || written
-		// The next interval is shorter by the overrun of this one. Otherwise a process that is often
-		// paused would complete fewer intervals, and the pauses would delay their own detection.
+		// The next interval is shorter by the overrun of this one. Otherwise a process that is
+		// often paused would complete fewer intervals, and the pauses would delay their own
+		// detection.
 		overrun := min(now.Sub(l.intervalEnd), election/2)
 		l.intervalEnd = now.Add(election - overrun)
 		l.scheduling = 0
@@ -95,7 +97,8 @@ func (l *latencyMonitor) step(now time.Time, late time.Duration) {
 }
 
 // causeWrite proposes an empty batch, which every replica of the group must write and apply. A node
-// that is slow, or whose detector is undecided, needs further intervals even if the cluster is idle.
+// that is slow, or whose detector is undecided, needs further intervals even if the cluster is
+// idle.
 func (l *latencyMonitor) causeWrite() {
 	for r := range l.groups.replicas {
 		if leader, _ := r.leader.get(); leader.Leader != 0 {

@@ -7,11 +7,12 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 )
 
-// logTail tracks the end of a replica's log, which may not be synced yet; see logWriter. It performs no
-// I/O. Only the replica's step worker may call its methods, but any goroutine may read the indexes.
+// logTail tracks the end of a replica's log, which may not be synced yet; see logWriter. It
+// performs no I/O. Only the replica's step worker may call its methods, but any goroutine may read
+// the indexes.
 type logTail struct {
-	// last is the index of the last entry that was passed to logWriter, and durable that of the last one
-	// that is synced. Both fall if entries are overwritten.
+	// last is the index of the last entry that was passed to logWriter, and durable that of the
+	// last one that is synced. Both fall if entries are overwritten.
 	last, durable atomic.Uint64
 
 	lastTerm uint64         // of the entry at last; 0 if that is from an earlier start
@@ -27,17 +28,20 @@ func (t *logTail) init(state raftpb.State, last uint64) {
 }
 
 // take returns the part of u that has not been written yet, and reports whether the step worker may
-// continue before it is synced. That is so only if it appends ordinary entries or raises the commit index.
+// continue before it is synced. That is so only if it appends ordinary entries or raises the commit
+// index.
 //
-// SAFETY. hideUnsynced holds back only acknowledgments and applies, and compares only indexes. So all
-// other updates must be waited for:
+// SAFETY. hideUnsynced holds back only acknowledgments and applies, and compares only indexes. So
+// all other updates must be waited for:
 //
-//   - Dragonboat sends a vote as soon as SaveRaftState returns. After a power loss, the replica could vote
-//     again in that term.
-//   - B has synced entry 11 of term 4, and the leader of term 5 overwrites it. Index 11 would count as durable,
-//     so B would acknowledge an entry that it can lose. A snapshot replaces entries in the same way.
+//   - Dragonboat sends a vote as soon as SaveRaftState returns. After a power loss, the replica
+//     could vote again in that term.
+//   - B has synced entry 11 of term 4, and the leader of term 5 overwrites it. Index 11 would count
+//     as durable, so B would acknowledge an entry that it can lose. A snapshot replaces entries in
+//     the same way.
 //
-// Membership changes wait too. They are rare, and the rules for them then need not consider background writes.
+// Membership changes wait too. They are rare, and the rules for them then need not consider
+// background writes.
 func (t *logTail) take(u *raftpb.Update) (unwritten raftpb.Update, ordinary bool) {
 	entries, appends := t.newEntries(u.EntriesToSave)
 	unwritten = raftpb.Update{ShardID: u.ShardID, ReplicaID: u.ReplicaID, State: u.State, Snapshot: u.Snapshot, EntriesToSave: entries}
@@ -69,14 +73,16 @@ func (t *logTail) newEntries(offered []raftpb.Entry) (entries []raftpb.Entry, ap
 	return offered[len(known):], true
 }
 
-// hideUnsynced edits u, so that Dragonboat neither acknowledges nor applies an entry that is not synced.
+// hideUnsynced edits u, so that Dragonboat neither acknowledges nor applies an entry that is not
+// synced.
 //
-// SAFETY. Dragonboat keeps the entries above StableLogTo in memory, and offers them again in its next
-// step. It applies committed entries before SaveRaftState only if it offers none of them for saving, so every
-// unsynced one can still be removed here.
+// SAFETY. Dragonboat keeps the entries above StableLogTo in memory, and offers them again in its
+// next step. It applies committed entries before SaveRaftState only if it offers none of them for
+// saving, so every unsynced one can still be removed here.
 func (t *logTail) hideUnsynced(u *raftpb.Update) {
-	// Read the index once. Suppose that B reported entry 10 as saved, a sync ended, and B acknowledged 11.
-	// The next heartbeat could commit 11, which detectRollback would find beyond B's log.
+	// Read the index once. Suppose that B reported entry 10 as saved, a sync ended, and B
+	// acknowledged 11. The next heartbeat could commit 11, which detectRollback would find beyond
+	// B's log.
 	durable := t.durable.Load()
 	if synced := upTo(u.EntriesToSave, durable); len(synced) < len(u.EntriesToSave) {
 		u.EntriesToSave = synced
@@ -92,8 +98,8 @@ func (t *logTail) hideUnsynced(u *raftpb.Update) {
 	t.holdAcknowledgments(u, durable)
 }
 
-// holdAcknowledgments removes from u the acknowledgments above durable. Whenever more entries are synced,
-// it adds one for as much of the highest as they cover.
+// holdAcknowledgments removes from u the acknowledgments above durable. Whenever more entries are
+// synced, it adds one for as much of the highest as they cover.
 //
 // SAFETY. Otherwise:
 //

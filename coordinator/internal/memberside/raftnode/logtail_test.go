@@ -14,7 +14,8 @@ func entryRange(first, last, term uint64) (entries []raftpb.Entry) {
 	return entries
 }
 
-// newUnsyncedTail returns a tail in term 5 that is durable up to index 10. Entries 11 to 14 are being written.
+// newUnsyncedTail returns a tail in term 5 that is durable up to index 10. Entries 11 to 14 are
+// being written.
 func newUnsyncedTail() *logTail {
 	var tail logTail
 	tail.init(raftpb.State{Term: 5}, 10)

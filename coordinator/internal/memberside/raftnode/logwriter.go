@@ -10,29 +10,31 @@ import (
 )
 
 const (
-	// maxQueuedBytes is the size of the entries that may wait for the running write before the step workers do.
+	// maxQueuedBytes is the size of the entries that may wait for the running write before the step
+	// workers do.
 	maxQueuedBytes = 4 << 20
 	// backgroundWorker is the worker ID of background writes. Those of Dragonboat start at 1.
 	backgroundWorker = 0
 )
 
-// logWriter is the log store that Dragonboat uses. It writes ordinary entries in the background, because
-// a step worker handles no message while it waits for a sync. Under load, a commit would take four syncs:
+// logWriter is the log store that Dragonboat uses. It writes ordinary entries in the background,
+// because a step worker handles no message while it waits for a sync. Under load, a commit would
+// take four syncs:
 //
 //  1. A proposal waits until the leader has synced earlier entries.
 //  2. The entry waits until a follower has done the same.
 //  3. The follower syncs the entry.
 //  4. The acknowledgment waits until the leader has synced later entries.
 //
-// logTail and messageRules.clampAcknowledgment keep an entry from being acknowledged or applied before it is synced.
-// docs/dragonboat.md lists all the rules.
+// logTail and messageRules.clampAcknowledgment keep an entry from being acknowledged or applied
+// before it is synced. docs/dragonboat.md lists all the rules.
 type logWriter struct {
 	timedLog
 	rules *messageRules
 	// direct turns background writes off, for a version of Dragonboat that we have not audited.
 	//
-	// SAFETY. Background writes need Dragonboat to see our changes to the argument of SaveRaftState,
-	// which its interface does not promise:
+	// SAFETY. Background writes need Dragonboat to see our changes to the argument of
+	// SaveRaftState, which its interface does not promise:
 	//
 	//  1. A program upgrades Dragonboat to a version that passes a copy of the updates.
 	//  2. hideUnsynced removes an unsynced entry from the copy. Dragonboat acknowledges and applies
@@ -53,7 +55,8 @@ type logWrite struct {
 	done    chan struct{} // closed when they are synced, or the Node has failed
 }
 
-// SaveRaftState implements raftio.ILogDB. It modifies updates. Dragonboat also calls it on every tick.
+// SaveRaftState implements raftio.ILogDB. It modifies updates. Dragonboat also calls it on every
+// tick.
 func (w *logWriter) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 	step := &w.steps.workers[worker-1]
 	step.saves.Add(1)
@@ -90,9 +93,9 @@ func (w *logWriter) SaveRaftState(updates []raftpb.Update, worker uint64) error 
 	return nil
 }
 
-// enqueue adds updates to the next background write, and returns the write that the caller must wait for, if any.
-// It returns false instead if the caller should write them itself: nothing precedes them, and they must be
-// waited for or need no sync.
+// enqueue adds updates to the next background write, and returns the write that the caller must
+// wait for, if any. It returns false instead if the caller should write them itself: nothing
+// precedes them, and they must be waited for or need no sync.
 func (w *logWriter) enqueue(updates []raftpb.Update, mustWait bool) (blocking *logWrite, queued bool) {
 	bytes := entryBytes(updates)
 	w.mu.Lock()

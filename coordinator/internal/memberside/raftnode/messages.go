@@ -25,10 +25,10 @@ import (
 //     inbound.dispatch those for side messages; see frames.go.
 //   - The functions named new...Message build the messages that Dragonboat did not send.
 //
-// Four rules here are marked SAFETY: clampCommit, clampAcknowledgment, detectRollback and learnCommit.
-// conflict.go and logtail.go have more. A mistake in one of them can lose a committed
-// entry or make replicas diverge.
-// The other rules keep a group available, or keep Dragonboat from panicking.
+// Four rules here are marked SAFETY: clampCommit, clampAcknowledgment, detectRollback and
+// learnCommit. conflict.go and logtail.go have more. A mistake in one of them can lose a committed
+// entry or make replicas diverge. The other rules keep a group available, or keep Dragonboat from
+// panicking.
 //
 // docs/dragonboat.md gives the failing history and the test of each rule.
 
@@ -342,8 +342,8 @@ func (mr *messageRules) trackFollower(r *replica, m *raftpb.Message) bool {
 }
 
 // clampAcknowledgment limits an acknowledgment to its recipient's durable log. The rest follows
-// after the sync; see newDeferredAcknowledgments. trackFollower must have recorded m first, or a sync
-// that ended between the two would miss it.
+// after the sync; see newDeferredAcknowledgments. trackFollower must have recorded m first, or a
+// sync that ended between the two would miss it.
 //
 // SAFETY. Dragonboat counts the leader's copy of an entry as soon as that is in memory:
 //
@@ -359,8 +359,8 @@ func (mr *messageRules) clampAcknowledgment(m *raftpb.Message) {
 	}
 }
 
-// deliverAfterSync passes the messages of logWriter to Dragonboat, unless the transport is closed. Dragonboat
-// closes the log last, and would panic on a message by then.
+// deliverAfterSync passes the messages of logWriter to Dragonboat, unless the transport is closed.
+// Dragonboat closes the log last, and would panic on a message by then.
 func (mr *messageRules) deliverAfterSync(messages []raftpb.Message) {
 	if len(messages) == 0 || mr.rolledBack.Load() || !mr.afterSync.enter() {
 		return
@@ -631,8 +631,8 @@ func newStepMessage(r *replica) raftpb.Message {
 }
 
 // newDeferredAcknowledgments returns what clampAcknowledgment has kept from r and may pass now that
-// its durable index has risen from previous. Repeating older ones would make dead followers seem active, and
-// r would keep leading without a quorum.
+// its durable index has risen from previous. Repeating older ones would make dead followers seem
+// active, and r would keep leading without a quorum.
 func newDeferredAcknowledgments(r *replica, previous, durable uint64) (messages []raftpb.Message) {
 	r.followers.forEach(func(f *follower, term uint64) {
 		if match, _ := f.progress(); match > previous {
@@ -681,8 +681,8 @@ func newHeartbeatMessage(extra HeartbeatMessage) raftpb.Message {
 	return m
 }
 
-// newFollowUpMessage returns a Replicate message without entries that follows those of m. The recipient
-// acknowledges it if it has m's entries, and rejects it otherwise.
+// newFollowUpMessage returns a Replicate message without entries that follows those of m. The
+// recipient acknowledges it if it has m's entries, and rejects it otherwise.
 func newFollowUpMessage(m *raftpb.Message) raftpb.Message {
 	followUp := *m
 	followUp.LogIndex = lastEntry(m).Index

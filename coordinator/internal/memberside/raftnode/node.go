@@ -104,8 +104,9 @@ func (n *Node) open() error {
 	hostConfig.Expert.LogDBFactory = logs
 	engine, err := startEngine(hostConfig, n.groups, cfg.timing(), cfg.failure)
 	if err != nil && logs.store != nil {
-		// Dragonboat has closed the log. If the disk fails there too, it panics, closes itself again and
-		// panics about that instead, so err does not name the cause. Close repeats its first result.
+		// Dragonboat has closed the log. If the disk fails there too, it panics, closes itself
+		// again and panics about that instead, so err does not name the cause. Close repeats its
+		// first result.
 		return errors.Join(err, logs.store.Close())
 	}
 	if err != nil {
@@ -179,10 +180,10 @@ func (n *Node) Leader(group statemachine.GroupID) protocol.LeaderInfo {
 // callback has run and no further Sink call starts. Later calls to Close wait for
 // the first and return its result.
 //
-// Close has no time limit: it waits for snapshots, log writes and Sink calls in
-// progress. It returns ErrEngine if Dragonboat stopped but failed to close a file, unless the Node
-// had already failed. It returns ErrAbandoned and the cause of the failure, without waiting, if a
-// worker of Dragonboat is blocked forever. The directory must then not be used again in this process.
+// Close has no time limit: it waits for snapshots, log writes and Sink calls in progress. It
+// returns ErrEngine if Dragonboat stopped but failed to close a file, unless the Node had already
+// failed. It returns ErrAbandoned and the cause of the failure, without waiting, if a worker of
+// Dragonboat is blocked forever. The directory must then not be used again in this process.
 func (n *Node) Close() error {
 	n.closeOnce.Do(func() {
 		failed := n.cfg.failure.err() != nil

@@ -14,16 +14,18 @@ import (
 // pinger sends a ping to each peer at regular intervals, however many groups they share. Unlike a
 // heartbeat, a ping waits neither for the disk nor for Dragonboat. Pings have three purposes:
 //
-//   - A peer from which nothing arrives is silent; see protocol.PeerSilence. If it leads, failoverLoop
-//     replaces it. Otherwise failoverLoop does not wait for its suspicion.
+//   - A peer from which nothing arrives is silent; see protocol.PeerSilence. If it leads,
+//     failoverLoop replaces it. Otherwise failoverLoop does not wait for its suspicion.
 //   - They carry the samples and round-trip times for latencyMonitor.
 //   - They keep the streams between followers open. A dial takes three round trips, and an election
-//     only two. Suppose that B campaigns and dials C, and that C then dials B to answer. With 280 ms
-//     between them, the answer arrives after two seconds, by which time both have campaigned again.
+//     only two. Suppose that B campaigns and dials C, and that C then dials B to answer. With 280
+//     ms between them, the answer arrives after two seconds, by which time both have campaigned
+//     again.
 //
-// Pings between all members would take half the CPU time of an idle cluster. So a node that leads no group, writes
-// no entries and hears from a peer that is not idle becomes idle. It pings rarely, and is never found silent.
-// A write ends that state. No timer is needed to notice one, because the pinger still runs to check that peer.
+// Pings between all members would take half the CPU time of an idle cluster. So a node that leads
+// no group, writes no entries and hears from a peer that is not idle becomes idle. It pings rarely,
+// and is never found silent. A write ends that state. No timer is needed to notice one, because the
+// pinger still runs to check that peer.
 //
 // It is safe for concurrent use.
 type pinger struct {
@@ -39,10 +41,11 @@ type pinger struct {
 }
 
 const (
-	// idlePingIntervals makes an idle node ping about once per election timeout; see protocol.PingInterval.
+	// idlePingIntervals makes an idle node ping about once per election timeout; see
+	// protocol.PingInterval.
 	idlePingIntervals = 14
-	// A node with more than maxIdlePeers is never idle. In a group of five, leader A and follower B can
-	// freeze together. If B were not found silent, the others would wait for its suspicion.
+	// A node with more than maxIdlePeers is never idle. In a group of five, leader A and follower B
+	// can freeze together. If B were not found silent, the others would wait for its suspicion.
 	maxIdlePeers = 2
 )
 
@@ -149,9 +152,10 @@ func (p *pinger) findSilent(peers map[statemachine.NodeID]bool, now time.Time, l
 		if peer.ping.Idle {
 			continue
 		}
-		// Part of a large frame has arrived, or the stream's empty frame. Use the time of that read.
-		// Suppose that the peer sends an empty frame and freezes, and this check runs 170 ms later. With the
-		// time of the check, the limit would start 170 ms late, and would also grow, as after a false alarm.
+		// Part of a large frame has arrived, or the stream's empty frame. Use the time of that
+		// read. Suppose that the peer sends an empty frame and freezes, and this check runs 170 ms
+		// later. With the time of the check, the limit would start 170 ms late, and would also
+		// grow, as after a false alarm.
 		if peer.stream != nil && peer.stream.Reads() != peer.reads {
 			peer.reads = peer.stream.Reads()
 			peer.silence.Heard(peer.stream.LastRead())

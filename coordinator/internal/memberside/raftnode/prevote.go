@@ -69,7 +69,8 @@ type recordedPreVote struct {
 	granted bool // by this replica
 }
 
-// isOldPreVote reports whether a request can no longer affect an election. Its node may be gone for good.
+// isOldPreVote reports whether a request can no longer affect an election. Its node may be gone for
+// good.
 func isOldPreVote(_ catalog.NodeID, request recordedPreVote) bool {
 	return time.Since(request.at) > 2*protocol.MaxElectionTimeout
 }

@@ -33,8 +33,8 @@ type replica struct {
 	label    func(statemachine.NodeID) string
 	onChange func() // see Config.OnChange
 
-	// applying times stateMachine.Update and PrepareSnapshot, to detect a slow or stalled apply loop.
-	// They can share it because Dragonboat serializes them.
+	// applying times stateMachine.Update and PrepareSnapshot, to detect a slow or stalled apply
+	// loop. They can share it because Dragonboat serializes them.
 	applying wait.Watchdog
 	// installing is set during stateMachine.RecoverFromSnapshot.
 	installing atomic.Bool

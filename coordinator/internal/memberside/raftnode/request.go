@@ -16,10 +16,10 @@ import (
 // Propose submits a copy of data as one log entry of the group. It does not
 // block. A timeout shorter than two ticks is raised to two ticks.
 //
-// The done callback runs exactly once, on any goroutine, before Close returns. It
-// must not block or call Close. It receives nil if the entry was applied locally,
-// or an error that wraps ErrClosed, ErrUnknownGroup or ErrNotReady. After an error, the entry may have
-// been applied, may be applied later, or may be lost.
+// The done callback runs exactly once, on any goroutine, before Close returns. It must not block or
+// call Close. It receives nil if the entry was applied locally, or an error that wraps ErrClosed,
+// ErrUnknownGroup or ErrNotReady. After an error, the entry may have been applied, may be applied
+// later, or may be lost.
 //
 // The result is only a hint. The events delivered to subscribers are authoritative.
 func (n *Node) Propose(group statemachine.GroupID, data []byte, timeout time.Duration, done func(error)) {

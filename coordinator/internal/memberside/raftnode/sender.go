@@ -157,8 +157,8 @@ func (r *replica) routeTo(to catalog.ReplicaID) Route {
 //
 // A frame waits for a dial in progress, however long that takes. It is lost in these cases:
 //
-//   - The dial fails, or the frame is sent during the backoff that follows. The backoff grows from a
-//     tenth to half of the election timeout.
+//   - The dial fails, or the frame is sent during the backoff that follows. The backoff grows from
+//     a tenth to half of the election timeout.
 //   - The write fails, or the stream breaks before the peer has received the frame.
 //   - It holds side messages, and queue is full.
 //   - The sender has been stopped.
@@ -218,8 +218,8 @@ func (s *sender) send(frame []byte) (dialed bool) {
 	return true
 }
 
-// awaitStream returns the open stream, and dials if there is none. It returns nil if the peer cannot
-// be dialed.
+// awaitStream returns the open stream, and dials if there is none. It returns nil if the peer
+// cannot be dialed.
 func (s *sender) awaitStream() *netstream.Stream {
 	a := s.connect()
 	if a == nil {

@@ -148,8 +148,9 @@ func (o *outgoingSnapshot) finish(last *raftpb.Chunk) {
 		o.follower.extendRetention(cfg.timing())
 		return
 	}
-	// The follower rejects a file that is damaged or unreadable here, and would reject every further
-	// attempt. This replica could not restart from that file either, so the Node fails in that case.
+	// The follower rejects a file that is damaged or unreadable here, and would reject every
+	// further attempt. This replica could not restart from that file either, so the Node fails in
+	// that case.
 	_, damage := raftdir.ReadSnapshot(cfg.FS, last.Filepath)
 	if o.ctx.Err() != nil {
 		return // the file may have been deleted with its replica

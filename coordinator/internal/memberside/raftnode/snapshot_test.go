@@ -342,8 +342,8 @@ func TestSnapshot_30MiBOver8Mbit(t *testing.T) {
 		took := c.catchUp(20*time.Millisecond, func() {
 			c.write()
 			steps++
-			// The write may start a snapshot, which holds a copy of the table until it is on the disk.
-			// The limit is for what stays in memory during the transfer.
+			// The write may start a snapshot, which holds a copy of the table until it is on the
+			// disk. The limit is for what stays in memory during the transfer.
 			synctest.Wait()
 			if steps%200 == 0 && c.slow.node.Stats(1).SnapshotsInstalled == 0 {
 				growth = max(growth, liveHeap()-before)

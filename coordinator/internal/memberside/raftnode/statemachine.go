@@ -24,8 +24,8 @@ type stateMachine struct {
 	replica *replica
 	cfg     *Config
 	cancel  context.CancelFunc // ends replica.ctx
-	// restored is set while the table has the state of the snapshot from which Dragonboat has yet to
-	// start the replica. Node.Open loads that snapshot itself, so that it can return any error.
+	// restored is set while the table has the state of the snapshot from which Dragonboat has yet
+	// to start the replica. Node.Open loads that snapshot itself, so that it can return any error.
 	restored bool
 }
 
@@ -117,8 +117,8 @@ func (s *stateMachine) RecoverFromSnapshot(from io.Reader, _ []sm.SnapshotFile, 
 	if ok {
 		return nil
 	}
-	// Dragonboat accepts this error only from a replica that has stopped. It would otherwise apply the
-	// entries that follow the snapshot, and panic on the gap.
+	// Dragonboat accepts this error only from a replica that has stopped. It would otherwise apply
+	// the entries that follow the snapshot, and panic on the gap.
 	<-stop
 	return sm.ErrSnapshotStopped
 }

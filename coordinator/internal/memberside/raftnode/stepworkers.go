@@ -17,8 +17,8 @@ const maxSilentChecks = 60
 // times a second, even while its groups are idle.
 type stepWorkerMonitor struct {
 	workers []stepWorker // indexed by Dragonboat's worker ID - 1
-	// otherCalls counts the other running calls of the log store. A worker may be waiting for one of
-	// them on a stalled disk, which is not a failure.
+	// otherCalls counts the other running calls of the log store. A worker may be waiting for one
+	// of them on a stalled disk, which is not a failure.
 	otherCalls atomic.Int32
 }
 
@@ -31,8 +31,8 @@ type stepWorker struct {
 	silentChecks int
 }
 
-// check returns an error if the worker of a running replica has been silent for too long. Calls must
-// not overlap.
+// check returns an error if the worker of a running replica has been silent for too long. Calls
+// must not overlap.
 func (m *stepWorkerMonitor) check(groups groupTable) error {
 	hasReplica := make([]bool, len(m.workers))
 	for r := range groups.replicas {

@@ -154,18 +154,19 @@ func (t timedLog) IterateEntries(entries []raftpb.Entry, size, group, replica, l
 	entries, size, err := t.ILogDB.IterateEntries(entries, size, group, replica, low, high, limit)
 	t.failure.set(err)
 	if size > limit && uint64(len(entries)) < high-low {
-		// Dragonboat takes missing entries for a gap in the log unless the size exceeds its own limit.
+		// Dragonboat takes missing entries for a gap in the log unless the size exceeds its own
+		// limit.
 		size = max(size, maxSize+1)
 	}
 	return entries, size, err
 }
 
-// slowWriteTicks is the duration above which a log write stops the step workers, and is followed by extra heartbeats;
-// see logWriter.enqueue and groupWatcher.sendExtraHeartbeats.
+// slowWriteTicks is the duration above which a log write stops the step workers, and is followed by
+// extra heartbeats; see logWriter.enqueue and groupWatcher.sendExtraHeartbeats.
 const slowWriteTicks = electionTicks / 3
 
-// syncsPerElection is the number of syncs that must fit into an election timeout. A candidate and then
-// a voter each finish the write in progress, and sync their vote.
+// syncsPerElection is the number of syncs that must fit into an election timeout. A candidate and
+// then a voter each finish the write in progress, and sync their vote.
 const syncsPerElection = 4
 
 // writeMonitor passes the timing of log writes to latencyMonitor and groupWatcher. It is safe for
@@ -211,8 +212,8 @@ func (m *writeMonitor) end(w *wait.Watchdog) {
 	w.End()
 }
 
-// A disk is fast if one of its last recentWrites writes took less than fastWrite. An average would not do, because
-// it also rises when the process is short of CPU time.
+// A disk is fast if one of its last recentWrites writes took less than fastWrite. An average would
+// not do, because it also rises when the process is short of CPU time.
 const (
 	fastWrite    = 750 * time.Microsecond
 	recentWrites = 16
@@ -222,8 +223,8 @@ const (
 // replica another step. With syncs of 0.15 ms, that lowered the throughput by up to 7%.
 func (m *writeMonitor) isFast() bool { return m.fastFor.Load() > 0 }
 
-// reportIfSlow is called at the end of every write, with or without entries. Its warning covers the case
-// that all disks are slow, in which latencyMonitor finds no outlier.
+// reportIfSlow is called at the end of every write, with or without entries. Its warning covers the
+// case that all disks are slow, in which latencyMonitor finds no outlier.
 func (m *writeMonitor) reportIfSlow(start time.Time, groups groupTable) {
 	elapsed := time.Since(start)
 	if elapsed <= m.slowWrite {

@@ -260,9 +260,9 @@ type peerProgress struct {
 	caughtUp   bool // has the log up to startIndex
 }
 
-// tally returns the peers that can take over, the number of peers that have responded, and the peers
-// that may still respond. The first are ordered by node, which unlike the order of replica IDs is the
-// same in all groups of a replica set.
+// tally returns the peers that can take over, the number of peers that have responded, and the
+// peers that may still respond. The first are ordered by node, which unlike the order of replica
+// IDs is the same in all groups of a replica set.
 func (t *transfer) tally() (ready []catalog.ReplicaID, responded int, pending []catalog.ReplicaID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

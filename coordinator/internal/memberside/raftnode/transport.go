@@ -112,7 +112,8 @@ func (t *raftTransport) GetConnection(ctx context.Context, target string) (rafti
 	return &connection{transport: t, address: target, stop: stop}, nil
 }
 
-// connection is Dragonboat's handle on the sender for an address. It is not safe for concurrent use.
+// connection is Dragonboat's handle on the sender for an address. It is not safe for concurrent
+// use.
 type connection struct {
 	transport *raftTransport
 	address   string

@@ -77,8 +77,8 @@ func (l *logLimiter) limitEntries(r *replica) {
 	}
 }
 
-// truncate requests a snapshot, after which Dragonboat removes r's entries up to index, except those
-// that a follower needs. It does not wait for the snapshot.
+// truncate requests a snapshot, after which Dragonboat removes r's entries up to index, except
+// those that a follower needs. It does not wait for the snapshot.
 func (l *logLimiter) truncate(r *replica, index uint64) error {
 	if needed, ok := r.followers.retainAfter(); ok {
 		index = min(index, needed)
@@ -102,7 +102,8 @@ func (l *logLimiter) sizeFrom(r *replica, index uint64) uint64 {
 // retainedSizes returns how many bytes of each log are retained for followers.
 //
 // A follower never catches up if its link is slower than the writes. When the retained entries
-// exceed maxRetainedBytes, the group with the most gives up its transfers, and its log is truncated.
+// exceed maxRetainedBytes, the group with the most gives up its transfers, and its log is
+// truncated.
 func (l *logLimiter) retainedSizes(replicas []*replica) map[*replica]uint64 {
 	sizes := map[*replica]uint64{}
 	var total, largestSize uint64

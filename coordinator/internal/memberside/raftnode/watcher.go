@@ -99,10 +99,10 @@ func (w *groupWatcher) sendLearnerHeartbeats() {
 // sendExtraHeartbeats sends a heartbeat or a heartbeat response for every replica. It is
 // called after a slow log write.
 //
-// Dragonboat sends those messages from the step worker. Suppose that one of its groups votes. The worker
-// waits for the write in progress and then for that of the vote, and its other groups send nothing
-// meanwhile. If most members are slow, their followers would campaign against a live leader.
-// Their votes would be delayed in the same way, so the elections would fail too.
+// Dragonboat sends those messages from the step worker. Suppose that one of its groups votes. The
+// worker waits for the write in progress and then for that of the vote, and its other groups send
+// nothing meanwhile. If most members are slow, their followers would campaign against a live
+// leader. Their votes would be delayed in the same way, so the elections would fail too.
 //
 // Extra heartbeats confirm neither an entry nor a read. A node with a stalled disk completes
 // no write, so it sends none and is replaced as the leader.

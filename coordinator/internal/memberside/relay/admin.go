@@ -62,8 +62,9 @@ func (c *serverConn) revoke(ctx context.Context, r statemachine.Revoke) (protoco
 	return protocol.AdminResult{Refused: &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: r.By + " cannot revoke locks: use an admin certificate"}}, nil
 }
 
-// changeDetached commits r if the peer's policy allows a minimum hold of that length on the key. The
-// request counts toward the policy's rate of reads, so it waits where an acquire would be denied.
+// changeDetached commits r if the peer's policy allows a minimum hold of that length on the key.
+// The request counts toward the policy's rate of reads, so it waits where an acquire would be
+// denied.
 func (c *serverConn) changeDetached(ctx context.Context, r protocol.DetachedChange) (protocol.AdminResult, error) {
 	if err := c.limitRead(ctx); err != nil {
 		return protocol.AdminResult{}, err

@@ -35,7 +35,8 @@ func (f *fixture) setRate(perSecond int) {
 	f.setPolicy(policy.Policy{Name: policy.DefaultName, Lock: []string{""}, MaxRate: perSecond})
 }
 
-// exhaustExcess makes a tenant's next small request wait, unless its connection's allowance covers it.
+// exhaustExcess makes a tenant's next small request wait, unless its connection's allowance covers
+// it.
 func (f *fixture) exhaustExcess(self transport.Identity) {
 	r, release := f.server.holdRates(fair.Tenant{Client: self.Client})
 	defer release()
@@ -282,7 +283,8 @@ func TestServer_SumsSmallRequestsByName(t *testing.T) {
 						time.Sleep(interval)
 					}
 				}
-				// A connection that is being charged to its tenant stops reading while the tenant is in debt.
+				// A connection that is being charged to its tenant stops reading while the tenant
+				// is in debt.
 				send(3*allowanceBurst, f.cluster.Config.ElectionTimeout/50)
 				f.exhaustExcess(noisy)
 				send(2, time.Microsecond)

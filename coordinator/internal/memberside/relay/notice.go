@@ -16,11 +16,13 @@ const noticesPerSecond = 250
 
 // A notice holds the changes that a peer has not been told yet. Suppose that each went out at once:
 //
-//  1. A handover changes the description of the cluster a dozen times, and the leader of each group twice.
+//  1. A handover changes the description of the cluster a dozen times, and the leader of each group
+//     twice.
 //  2. Thousands of clients receive twenty messages each, so their renewals are late.
 //  3. They all begin to dial, and no renewal gets through.
 //
-// So notices go out at a limited rate, unless the peer is a member or may have a proposal to repeat.
+// So notices go out at a limited rate, unless the peer is a member or may have a proposal to
+// repeat.
 type notice struct {
 	scheduled bool // a timer will send it
 	cluster   bool // the description has changed
@@ -86,8 +88,9 @@ func (c *serverConn) sendNotice() {
 	c.sendNoticeLocked()
 }
 
-// sendNoticeLocked sends the description first. A replica that has been removed reports that it has no leader.
-// A client that did not know of the removal would take that for an election, and keep checking this member.
+// sendNoticeLocked sends the description first. A replica that has been removed reports that it has
+// no leader. A client that did not know of the removal would take that for an election, and keep
+// checking this member.
 func (c *serverConn) sendNoticeLocked() {
 	if c.notice.cluster {
 		c.queueCluster()

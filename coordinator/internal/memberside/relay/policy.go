@@ -41,8 +41,8 @@ func (c *serverConn) checkRead(p *policy.Policy, q protocol.Query) (denied strin
 	return ""
 }
 
-// read runs a query that has nothing to wait for, and returns the part of the result that the peer may
-// see. The query has passed checkRead, but the policy may have changed since.
+// read runs a query that has nothing to wait for, and returns the part of the result that the peer
+// may see. The query has passed checkRead, but the policy may have changed since.
 func (c *serverConn) read(group statemachine.GroupID, q protocol.Query) (protocol.Result, error) {
 	p := c.policy.Load()
 	if denied := c.checkRead(p, q); denied != "" {
@@ -77,7 +77,8 @@ func (c *serverConn) readPage(group statemachine.GroupID, q protocol.Query, pref
 			page.More = true
 			break
 		}
-		// Once the page is full, the remaining prefixes are read with a limit of 0, which only sets More.
+		// Once the page is full, the remaining prefixes are read with a limit of 0, which only sets
+		// More.
 		for _, key := range part.Page {
 			remaining.Limit = max(0, remaining.Limit-key.Items())
 		}

@@ -133,7 +133,8 @@ func TestPolicy_AppliesToReadsInProgress(t *testing.T) {
 		f.setPolicy(policy.Policy{Name: "app"})
 		f.equal("ended", len(watch), 1)
 
-		// A read that has finished waiting can no longer be canceled, and is checked when it is written.
+		// A read that has finished waiting can no longer be canceled, and is checked when it is
+		// written.
 		for conn := range f.server.conns {
 			result, err := conn.read(1, protocol.Query{Key: &protocol.KeyQuery{Key: watchFree.Key.Key}})
 			f.must(err)

@@ -38,8 +38,8 @@ func (c *serverConn) proposer(group statemachine.GroupID) *proposer {
 	return p
 }
 
-// propose checks a batch and submits it. Empty data asks to open a session. The result is false if the
-// batch was ignored; see sender.submit. The process then resends it after a timeout.
+// propose checks a batch and submits it. Empty data asks to open a session. The result is false if
+// the batch was ignored; see sender.submit. The process then resends it after a timeout.
 func (p *proposer) propose(data []byte, delay time.Duration) (bool, error) {
 	accepted, pause, err := p.accept(data, delay)
 	if pause > 0 {
@@ -83,10 +83,10 @@ func (p *proposer) accept(data []byte, delay time.Duration) (accepted bool, paus
 // holdBack arranges for a renewal to be submitted within delay, and reports whether it did. It does
 // not block, and holds at most one empty batch.
 //
-// A thousand holders together send a renewal every 4 ms. Proposed on arrival, each would have its own
-// Raft messages, and its own sync on every replica. So a renewal waits until this member's clock reaches
-// a multiple of a period. That is the largest power of two within delay, so that clients with different
-// TTLs meet at the same instants too.
+// A thousand holders together send a renewal every 4 ms. Proposed on arrival, each would have its
+// own Raft messages, and its own sync on every replica. So a renewal waits until this member's
+// clock reaches a multiple of a period. That is the largest power of two within delay, so that
+// clients with different TTLs meet at the same instants too.
 func (p *proposer) holdBack(data []byte, batch statemachine.Batch, delay time.Duration, a *batchAllowance) bool {
 	if delay <= 0 || len(batch.Commands) > 0 || p.holding.Swap(true) {
 		return false
@@ -103,7 +103,8 @@ func (p *proposer) holdBack(data []byte, batch statemachine.Batch, delay time.Du
 	return true
 }
 
-// submitBatch submits the part of a batch that has room and that the peer may send. data is its encoding.
+// submitBatch submits the part of a batch that has room and that the peer may send. data is its
+// encoding.
 func (p *proposer) submitBatch(data []byte, batch statemachine.Batch, a *batchAllowance) bool {
 	c := p.c
 	renewal := batch.Number > 0 && len(batch.Commands) == 0
@@ -135,8 +136,9 @@ func (p *proposer) submitBatch(data []byte, batch statemachine.Batch, a *batchAl
 	})
 }
 
-// commitDetached commits a change of a detached lock in its turn. Once that has begun, ctx no longer
-// ends it. A peer could otherwise free its window by canceling requests whose entries are still queued.
+// commitDetached commits a change of a detached lock in its turn. Once that has begun, ctx no
+// longer ends it. A peer could otherwise free its window by canceling requests whose entries are
+// still queued.
 func (p *proposer) commitDetached(ctx context.Context, change protocol.DetachedChange) (protocol.AdminResult, error) {
 	s := p.c.s
 	var result protocol.AdminResult
@@ -163,11 +165,11 @@ func (p *proposer) commitDetached(ctx context.Context, change protocol.DetachedC
 	}
 }
 
-// truncate drops the first Acquire that has no room, and all commands after it. An Acquire may exceed the
-// room that is left, or a large one would never fit.
+// truncate drops the first Acquire that has no room, and all commands after it. An Acquire may
+// exceed the room that is left, or a large one would never fit.
 //
-// A session puts its releases first, and they stay, because its later batches must not take effect before
-// them. Only a faulty peer exceeds protocol.MaxBatchCommands.
+// A session puts its releases first, and they stay, because its later batches must not take effect
+// before them. Only a faulty peer exceeds protocol.MaxBatchCommands.
 func truncate(b *statemachine.Batch, room int) (truncated bool) {
 	for i, c := range b.Commands {
 		if i == protocol.MaxBatchCommands || isAcquire(c) && room <= 0 {
@@ -194,12 +196,12 @@ func reencode(b statemachine.Batch) []byte {
 	return data
 }
 
-// propose proposes an entry. It passes the outcome to report at once, and to free when the entry no longer
-// occupies the group's queue.
+// propose proposes an entry. It passes the outcome to report at once, and to free when the entry no
+// longer occupies the group's queue.
 //
-// Those differ after a timeout. Suppose that the replica applies entries more slowly than Raft commits
-// them. If an entry that timed out made room for another, the backlog would grow without a bound. So it
-// counts until a linearizable read shows that the replica has caught up.
+// Those differ after a timeout. Suppose that the replica applies entries more slowly than Raft
+// commits them. If an entry that timed out made room for another, the backlog would grow without a
+// bound. So it counts until a linearizable read shows that the replica has caught up.
 func (s *Server) propose(group statemachine.GroupID, data []byte, free, report func(error)) {
 	start := time.Now()
 	s.replicas.Propose(group, data, protocol.ResponseTimeout(s.cluster.ElectionTimeout), func(err error) {
@@ -222,8 +224,8 @@ type localReplicas struct {
 	senders []*sender // indexed by group - 1
 }
 
-// Local returns the replicas for the member's own process, which is a tenant like any other. It must be
-// called at most once.
+// Local returns the replicas for the member's own process, which is a tenant like any other. It
+// must be called at most once.
 func (s *Server) Local(node statemachine.NodeID) protocol.LocalReplicas {
 	l := &localReplicas{Replicas: s.replicas, s: s}
 	for i := range s.cluster.Groups {
@@ -232,8 +234,8 @@ func (s *Server) Local(node statemachine.NodeID) protocol.LocalReplicas {
 	return l
 }
 
-// Propose implements protocol.LocalReplicas. It decodes a batch only if that may have to be truncated,
-// and otherwise assumes that it has acquires.
+// Propose implements protocol.LocalReplicas. It decodes a batch only if that may have to be
+// truncated, and otherwise assumes that it has acquires.
 func (l *localReplicas) Propose(group statemachine.GroupID, data []byte, _ time.Duration, report func(error)) {
 	l.senders[group-1].submit(maphash.Bytes(l.s.seed, data), func(room int) entry {
 		e := entry{acquires: true, holder: true, offered: len(data)}

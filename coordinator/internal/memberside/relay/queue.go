@@ -13,32 +13,36 @@ import (
 
 // This file bounds the entries that a member has proposed but not yet applied. Without a bound:
 //
-//  1. Callers request twice what a group can commit, so its queue grows by a second in every second.
-//  2. Batches time out, and their copies join the queue. Callers give up, and their Cancels join it too.
+//  1. Callers request twice what a group can commit, so its queue grows by a second in every
+//     second.
+//  2. Batches time out, and their copies join the queue. Callers give up, and their Cancels join it
+//     too.
 //  3. Renewals wait in the same queue, and every holder loses its lease.
 //
-// Each tenant has a window in each group; see windowSizer. The window applies separately to the entries
-// with acquires and to all others, so that no renewal or release waits for room that acquires have taken.
+// Each tenant has a window in each group; see windowSizer. The window applies separately to the
+// entries with acquires and to all others, so that no renewal or release waits for room that
+// acquires have taken.
 //
-// Acquires never wait for room. Their batch also renews its session, and the group would ignore it if a later
-// one passed it. The member instead truncates the batch; see statemachine.Drop. The session then keeps its
-// acquires in its own process, where they can be withdrawn at no cost, and sends them as it receives
-// credit. A process that ignores this gains nothing, because its batches are truncated again.
+// Acquires never wait for room. Their batch also renews its session, and the group would ignore it
+// if a later one passed it. The member instead truncates the batch; see statemachine.Drop. The
+// session then keeps its acquires in its own process, where they can be withdrawn at no cost, and
+// sends them as it receives credit. A process that ignores this gains nothing, because its batches
+// are truncated again.
 //
-// The other entries do wait if they exceed the window, and so do any behind them. The tenant's processes
-// then take turns.
+// The other entries do wait if they exceed the window, and so do any behind them. The tenant's
+// processes then take turns.
 //
 // Only the renewals of holders are outside the window. Suppose that a disk turns slow while the
 // window is small. It takes several commits to grow, and thousands of holders would lose their
 // leases meanwhile. Each holder therefore has room of its own, which no other entry can use.
 
 const (
-	// acquirePercent is the part of its window that a tenant's acquires may fill. Credit is given up to
-	// 100. The rest is for sessions that send without it, such as one that rarely locks.
+	// acquirePercent is the part of its window that a tenant's acquires may fill. Credit is given
+	// up to 100. The rest is for sessions that send without it, such as one that rarely locks.
 	acquirePercent = 150
-	// maxRenewalBytes is the size up to which a holder's entry without acquires counts as a renewal.
-	// Every batch renews its session, so a holder that has just sent a release sends no empty batch.
-	// If that release waited for the window, the holder would lose its other leases.
+	// maxRenewalBytes is the size up to which a holder's entry without acquires counts as a
+	// renewal. Every batch renews its session, so a holder that has just sent a release sends no
+	// empty batch. If that release waited for the window, the holder would lose its other leases.
 	maxRenewalBytes = 128
 	// maxRenewals is the number of renewals that a holder may have in progress outside the window.
 	maxRenewals = 2
@@ -47,7 +51,8 @@ const (
 
 	// minCredit keeps the header of a batch small in comparison with its commands.
 	minCredit = 2 << 10
-	// reservationDivisor sets how long room is reserved for a credit, as a divisor of the election timeout.
+	// reservationDivisor sets how long room is reserved for a credit, as a divisor of the election
+	// timeout.
 	reservationDivisor = 4
 	// minReservation limits the number of credits that are outstanding at once.
 	minReservation = 32
@@ -55,7 +60,8 @@ const (
 	averagedCredits = 8
 )
 
-// A scheduler decides when a member proposes the entries of sessions. It is safe for concurrent use, and never blocks.
+// A scheduler decides when a member proposes the entries of sessions. It is safe for concurrent
+// use, and never blocks.
 type scheduler struct {
 	logBytes func() uint64 // see protocol.Replicas.LogBytes
 
@@ -70,8 +76,8 @@ type queueKey struct {
 	group  statemachine.GroupID
 }
 
-// A queue holds the entries of one tenant for one group, so a group without a quorum holds up no other.
-// It exists while it has senders or entries, so reconnecting gains no room.
+// A queue holds the entries of one tenant for one group, so a group without a quorum holds up no
+// other. It exists while it has senders or entries, so reconnecting gains no room.
 type queue struct {
 	sched   *scheduler
 	key     queueKey
@@ -157,9 +163,10 @@ func (s *sender) close() {
 	q.senders--
 }
 
-// submit calls build with the present room for acquires, and proposes the result in its turn. It returns false
-// instead if the sender has too many entries, or if one with the same id is still on its way. A process
-// resends whatever takes long, and the copies would make its later entries take longer still.
+// submit calls build with the present room for acquires, and proposes the result in its turn. It
+// returns false instead if the sender has too many entries, or if one with the same id is still on
+// its way. A process resends whatever takes long, and the copies would make its later entries take
+// longer still.
 func (s *sender) submit(id uint64, build func(room int) entry) bool {
 	q := s.q
 	q.sched.mu.Lock()
@@ -230,9 +237,9 @@ func (s *sender) requestCredit(onCredit func(protocol.Credit)) {
 	s.onCredit = onCredit
 }
 
-// serveAndUnlock proposes the entries and gives the credit that the window allows. It calls other code
-// without the lock, because that may call back. To keep the entries in order, it then leaves the work to
-// the call that is already running.
+// serveAndUnlock proposes the entries and gives the credit that the window allows. It calls other
+// code without the lock, because that may call back. To keep the entries in order, it then leaves
+// the work to the call that is already running.
 func (q *queue) serveAndUnlock() {
 	sched := q.sched
 	defer sched.mu.Unlock()
@@ -288,7 +295,8 @@ func (q *queue) nextProposal(senders *[]*sender, counter *int) func() {
 	done := func(err error) {
 		sample.applied = err == nil
 		sample.latency = time.Since(start)
-		// If the replica is slow to apply entries, it has written those ahead of this one before start.
+		// If the replica is slow to apply entries, it has written those ahead of this one before
+		// start.
 		sample.backlog = max(load, int(sched.logBytes()-written))
 		sched.mu.Lock()
 		defer q.serveAndUnlock()
@@ -302,11 +310,12 @@ func (q *queue) nextProposal(senders *[]*sender, counter *int) func() {
 	return func() { e.propose(done) }
 }
 
-// nextCredit reserves room for the sender that has asked first, and returns the action that tells it.
+// nextCredit reserves room for the sender that has asked first, and returns the action that tells
+// it.
 //
-// It reserves only as much as recent credits were used for. Suppose that a thousand processes wait for
-// credit, and then their callers give up. If each unused credit kept all its room until it expired, the
-// process behind them would wait for a minute while the group was idle.
+// It reserves only as much as recent credits were used for. Suppose that a thousand processes wait
+// for credit, and then their callers give up. If each unused credit kept all its room until it
+// expired, the process behind them would wait for a minute while the group was idle.
 func (q *queue) nextCredit() func() {
 	s := q.asking[0]
 	share := min(q.freeCredit(), q.window()/len(q.asking))
@@ -329,7 +338,8 @@ func (q *queue) nextCredit() func() {
 	return func() { onCredit(credit) }
 }
 
-// endReservation records the number of bytes that were sent for the last credit, if it is still reserved.
+// endReservation records the number of bytes that were sent for the last credit, if it is still
+// reserved.
 func (s *sender) endReservation(used int) {
 	if s.reserved == 0 {
 		return

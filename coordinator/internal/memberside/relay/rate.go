@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// allowanceBurst is the number of small requests that a connection may send at once, in addition to
-	// those for each group; see newAllowance.
+	// allowanceBurst is the number of small requests that a connection may send at once, in
+	// addition to those for each group; see newAllowance.
 	allowanceBurst = 256
 
 	// The limit on a tenant's small requests beyond the allowances of its connections.
@@ -36,26 +36,30 @@ const (
 	renewalsPerElection = 2 // twice what protocol.MinTTL needs
 	renewalBurst        = 8 // for the batches that are sent again during a failover
 
-	// The limit on the time for a tenant's large reads, for each slot of Server.evaluating; see chargeRead.
+	// The limit on the time for a tenant's large reads, for each slot of Server.evaluating; see
+	// chargeRead.
 	readTimePerSecond = 80 * time.Millisecond
 	readTimeBurst     = readTimePerSecond
 )
 
-// rates holds the rate limiters that the connections of one tenant share. Each is full after a second.
+// rates holds the rate limiters that the connections of one tenant share. Each is full after a
+// second.
 type rates struct {
 	users    int           // guarded by Server.mu
 	excess   *rate.Limiter // see limitExcess
 	batches  *rate.Limiter // see batchAllowance
 	readTime *rate.Limiter // in nanoseconds; see chargeRead
 
-	// Each of these allows policy.Policy.MaxRate. They are separate because reads wait and acquires do
-	// not. With one limiter, waiting reads would reserve all of it, and every acquire would be denied.
+	// Each of these allows policy.Policy.MaxRate. They are separate because reads wait and acquires
+	// do not. With one limiter, waiting reads would reserve all of it, and every acquire would be
+	// denied.
 	acquires *rate.Limiter
 	reads    *rate.Limiter
 	nextRead *fair.Semaphore // held by the read that waits for the limiter; see limitRead
 }
 
-// holdRates returns the limiters of a tenant. The caller must call release when its connection ends.
+// holdRates returns the limiters of a tenant. The caller must call release when its connection
+// ends.
 func (s *Server) holdRates(tenant fair.Tenant) (_ *rates, release func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -86,8 +90,8 @@ func (s *Server) holdRates(tenant fair.Tenant) (_ *rates, release func()) {
 
 // applyRate sets l to the rate of p. It returns false if p has none.
 //
-// Lowering a limiter's burst leaves it full, but raising it adds no tokens. holdRates therefore starts
-// with the highest rate, so that a new tenant may send a second's worth at once.
+// Lowering a limiter's burst leaves it full, but raising it adds no tokens. holdRates therefore
+// starts with the highest rate, so that a new tenant may send a second's worth at once.
 func applyRate(l *rate.Limiter, p *policy.Policy) bool {
 	if p == nil || p.MaxRate == 0 {
 		return false
@@ -97,7 +101,8 @@ func applyRate(l *rate.Limiter, p *policy.Policy) bool {
 	return true
 }
 
-// limitAcquires replaces each Acquire beyond the rate of p with a Deny, and reports whether there was one.
+// limitAcquires replaces each Acquire beyond the rate of p with a Deny, and reports whether there
+// was one.
 //
 // The batch cannot wait instead. It also renews the session, and later batches cannot pass it. A
 // process that started a TTL's worth of acquires at once would lose all its leases.
@@ -119,8 +124,8 @@ func (r *rates) limitAcquires(p *policy.Policy, commands []statemachine.Command)
 //
 // Only one read of a tenant waits for the limiter at a time, because that refunds a canceled
 // reservation only if no later one exists. Suppose that the rate is 1, and that 20 processes each
-// repeat a read that times out after 3 seconds. They would reserve 20 seconds in every 3. No read would
-// succeed any more, even long after they had stopped.
+// repeat a read that times out after 3 seconds. They would reserve 20 seconds in every 3. No read
+// would succeed any more, even long after they had stopped.
 func (c *serverConn) limitRead(ctx context.Context) error {
 	if !applyRate(c.rates.reads, c.policy.Load()) {
 		return nil
@@ -136,30 +141,33 @@ func readTimeRate() rate.Limit {
 	return rate.Limit(readTimePerSecond) * rate.Limit(evaluationSlots(runtime.GOMAXPROCS(0)))
 }
 
-// chargeRead records the time that a large result took to build, and waits until the tenant is within its
-// limit again. The connection evaluates no other read meanwhile.
+// chargeRead records the time that a large result took to build, and waits until the tenant is
+// within its limit again. The connection evaluates no other read meanwhile.
 //
-// A flood of acquires waits for commits, but a flood of List calls waits for nothing. It would keep a
-// processor busy with pages and another with their garbage, and each step of each commit would wait for one.
+// A flood of acquires waits for commits, but a flood of List calls waits for nothing. It would keep
+// a processor busy with pages and another with their garbage, and each step of each commit would
+// wait for one.
 func (c *serverConn) chargeRead(elapsed time.Duration) {
 	_ = c.rates.readTime.WaitN(c.ctx, int(min(elapsed, readTimeBurst))) // fails only if the connection is closed
 }
 
-// newAllowance returns the limit on the pings, checks and other small requests of a connection that are
-// not charged to its tenant.
+// newAllowance returns the limit on the pings, checks and other small requests of a connection that
+// are not charged to its tenant.
 //
-// The burst is for connecting and for failovers, when all processes of a tenant send such requests at
-// once and their leases depend on it. The rate is multiplied by the tenant's connections, which can be
-// thousands. So it is only that of a process's renewals, which the member must serve in any case.
+// The burst is for connecting and for failovers, when all processes of a tenant send such requests
+// at once and their leases depend on it. The rate is multiplied by the tenant's connections, which
+// can be thousands. So it is only that of a process's renewals, which the member must serve in any
+// case.
 func newAllowance(cluster protocol.Cluster) *rate.Limiter {
 	const burstPerGroup = 4 // to check and attach, twice
 	interval := cluster.ElectionTimeout / time.Duration(cluster.Groups)
 	return rate.NewLimiter(rate.Every(interval), allowanceBurst+burstPerGroup*cluster.Groups)
 }
 
-// limitExcess is called by the reader after a small request, or one that was refused. No other limit
-// keeps a peer from sending those as fast as the reader can run. Beyond the allowance, the reader
-// waits for the tenant's limiter, and the transport makes the peer wait too. A member never waits.
+// limitExcess is called by the reader after a small request, or one that was refused. No other
+// limit keeps a peer from sending those as fast as the reader can run. Beyond the allowance, the
+// reader waits for the tenant's limiter, and the transport makes the peer wait too. A member never
+// waits.
 func (c *serverConn) limitExcess() {
 	if c.tenant.Member == 0 && !c.allowance.Allow() {
 		// An error means that the connection is closed, which readLoop notices.

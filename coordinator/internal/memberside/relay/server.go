@@ -1,8 +1,8 @@
 // Package relay serves a member's replicas to other processes, in the protocol of package wire.
 //
-// The [Server] checks each batch, and then forwards, delays, truncates or drops it; see queue.go. It never
-// renews, renumbers or retries one, and a process learns the outcome only from the log. Closing a connection
-// ends no lease.
+// The [Server] checks each batch, and then forwards, delays, truncates or drops it; see queue.go.
+// It never renews, renumbers or retries one, and a process learns the outcome only from the log.
+// Closing a connection ends no lease.
 //
 // Everything that connections share is divided among their tenants, with package fair.
 // A read or proposal that waits for its turn never holds up the connection's reader or
@@ -16,12 +16,12 @@
 //
 // A member enforces the policies of its own file, which can differ from those of others. It does
 // not answer a forbidden Acquire itself, but replaces it with [statemachine.Deny]. Suppose that two
-// copies of a batch pass members with different policies. If one member answered with a denial while
-// the other's copy committed, the process would have two results for one request. With Deny, the only
-// result comes from the log.
+// copies of a batch pass members with different policies. If one member answered with a denial
+// while the other's copy committed, the process would have two results for one request. With Deny,
+// the only result comes from the log.
 //
-// The right to lock a key includes the right to read it, so events need no filter for keys. A client
-// also checks its calls against its own policy, but enforcement does not depend on that.
+// The right to lock a key includes the right to read it, so events need no filter for keys. A
+// client also checks its calls against its own policy, but enforcement does not depend on that.
 //
 // The Server closes and refuses the connections of a denied tenant. Once all members do, its leases
 // expire like those of a crashed process.
@@ -90,8 +90,8 @@ const (
 
 // Server serves a member's replicas to other processes. It does not trust them.
 type Server struct {
-	// MaxTTL is the member's own setting, which applies in addition to the cluster's. It must not change
-	// after the first call of Serve.
+	// MaxTTL is the member's own setting, which applies in addition to the cluster's. It must not
+	// change after the first call of Serve.
 	MaxTTL time.Duration
 	// Lose is hooks.Env.Lose. It must not change after the first call of Serve either.
 	Lose hooks.LoseFunc
@@ -248,16 +248,16 @@ func (s *Server) tenantOf(p statemachine.Process) fair.Tenant {
 	return fair.TenantOf(p)
 }
 
-// quotaTenant returns the tenant as which c counts against Limits.MaxConnections. Members share that
-// of the other nodes.
+// quotaTenant returns the tenant as which c counts against Limits.MaxConnections. Members share
+// that of the other nodes.
 func (c *serverConn) quotaTenant() fair.Tenant {
 	tenant := c.tenant
 	tenant.Member = 0
 	return tenant
 }
 
-// maySeeOtherTenants reports whether an error may tell the peer who has filled a quota. A policy hides
-// the other services.
+// maySeeOtherTenants reports whether an error may tell the peer who has filled a quota. A policy
+// hides the other services.
 func (c *serverConn) maySeeOtherTenants() bool { return c.policy.Load() == nil }
 
 // add registers a connection, or returns why it must be refused.
@@ -325,8 +325,8 @@ func (s *Server) setAttached(c *serverConn) bool {
 	return true
 }
 
-// openBatch returns the log entry that opens a peer's session. The server builds it, so that the peer
-// cannot choose its own identity or limits.
+// openBatch returns the log entry that opens a peer's session. The server builds it, so that the
+// peer cannot choose its own identity or limits.
 func (s *Server) openBatch(owner statemachine.Owner, p statemachine.Process) []byte {
 	open := protocol.MemberSession(owner, p.Node)
 	open.Process.Instance = p.Instance
@@ -339,8 +339,8 @@ func (s *Server) openBatch(owner statemachine.Owner, p statemachine.Process) []b
 	return protocol.OpenBatch(open)
 }
 
-// checkBatch returns an error if a peer may not propose batch, which was decoded from data. A request
-// that only exceeds the rights of the peer is no error; see serverConn.restrict.
+// checkBatch returns an error if a peer may not propose batch, which was decoded from data. A
+// request that only exceeds the rights of the peer is no error; see serverConn.restrict.
 func (s *Server) checkBatch(owner statemachine.Owner, group statemachine.GroupID, data []byte, batch statemachine.Batch) error {
 	switch {
 	case batch.Session == 0: // marks a batch that only members build, for commands such as Expire
@@ -379,16 +379,16 @@ func (s *Server) checkBatch(owner statemachine.Owner, group statemachine.GroupID
 		}
 	}
 	// Only what AppendBatch writes may reach the log. Other forms could grow when the batch is
-	// encoded again. And replicas that were built with different versions of the MessagePack library
-	// might disagree on whether they are valid.
+	// encoded again. And replicas that were built with different versions of the MessagePack
+	// library might disagree on whether they are valid.
 	if again, err := statemachine.AppendBatch(make([]byte, 0, len(data)), batch); err != nil || !bytes.Equal(again, data) {
 		return errors.New("batch is not in canonical form")
 	}
 	return nil
 }
 
-// restrict replaces each Acquire that exceeds the rights of the peer with a Deny, and reports whether it
-// has changed any command.
+// restrict replaces each Acquire that exceeds the rights of the peer with a Deny, and reports
+// whether it has changed any command.
 func (c *serverConn) restrict(commands []statemachine.Command) bool {
 	rights := c.policy.Load()
 	restricted := rights.Restrict(commands)
@@ -397,15 +397,16 @@ func (c *serverConn) restrict(commands []statemachine.Command) bool {
 	return restricted || tooLong || limited
 }
 
-// limitTTLs replaces each Acquire that exceeds s.MaxTTL with a Deny, and reports whether there was one.
-// Without this:
+// limitTTLs replaces each Acquire that exceeds s.MaxTTL with a Deny, and reports whether there was
+// one. Without this:
 //
 //  1. A cluster starts with a MaxTTL of an hour. A rollout lowers the members' setting to a minute.
 //  2. A client takes a lease with a TTL of an hour, which the catalog still allows.
-//  3. All disks are lost. The new processes know only their setting, and grant the key after a minute.
+//  3. All disks are lost. The new processes know only their setting, and grant the key after a
+//     minute.
 //
-// The peer knows only the cluster's value, so it is not at fault. To refuse the whole batch would also
-// drop the renewal of its other leases.
+// The peer knows only the cluster's value, so it is not at fault. To refuse the whole batch would
+// also drop the renewal of its other leases.
 func (s *Server) limitTTLs(commands []statemachine.Command) (changed bool) {
 	denial := statemachine.Denial{Right: statemachine.RightMemberTTL, Limit: int64(s.MaxTTL)}
 	for i, c := range commands {

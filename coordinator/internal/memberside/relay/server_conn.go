@@ -392,8 +392,8 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	})
 }
 
-// evaluate responds to r with the result of q, which has nothing to wait for, and returns its size. index
-// is what the replica had applied before.
+// evaluate responds to r with the result of q, which has nothing to wait for, and returns its size.
+// index is what the replica had applied before.
 func (c *serverConn) evaluate(r wire.Request, q protocol.Query, index statemachine.Index) (size int, err error) {
 	result, err := c.read(r.Group, q)
 	if err != nil {
@@ -520,7 +520,8 @@ func (s subscriber) Applied(index statemachine.Index, events []statemachine.Even
 	for _, e := range events {
 		applied, ok := e.(statemachine.Applied)
 		if ok && applied.Dropped > 0 && s.c.s.Lose.Message(hooks.TruncationReport) {
-			// A connection delivers all events in order, so an event is lost only with its connection.
+			// A connection delivers all events in order, so an event is lost only with its
+			// connection.
 			s.c.close(errors.New("injected loss of an event"))
 		}
 	}

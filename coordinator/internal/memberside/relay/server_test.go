@@ -512,7 +512,8 @@ func TestServer_DescriptionsAreBatchedButNotStale(t *testing.T) {
 	})
 }
 
-// stallingHost blocks the writers of all connections, from when stalled is set until resume is closed.
+// stallingHost blocks the writers of all connections, from when stalled is set until resume is
+// closed.
 type stallingHost struct {
 	*protocoltest.Host
 	stalled atomic.Bool

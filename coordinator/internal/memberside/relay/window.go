@@ -6,14 +6,17 @@ import (
 )
 
 const (
-	// minWindow is the window of a queue while there is no limit, in bytes. It holds about 200 acquires.
+	// minWindow is the window of a queue while there is no limit, in bytes. It holds about 200
+	// acquires.
 	minWindow = 8 << 10
 	// maxLimit bounds what a disk that suddenly becomes slow has to work off.
 	maxLimit = 2 << 20
-	// shortBacklog is the number of bytes up to which a backlog is never taken for the cause of a delay.
+	// shortBacklog is the number of bytes up to which a backlog is never taken for the cause of a
+	// delay.
 	shortBacklog = 32 << 10
 
-	// targetDivisor sets the delay that a backlog may add on a fast disk, as a divisor of the election timeout.
+	// targetDivisor sets the delay that a backlog may add on a fast disk, as a divisor of the
+	// election timeout.
 	targetDivisor = 8
 	// maxGrowth is the factor by which the limit can grow with each commit.
 	maxGrowth = 2
@@ -25,12 +28,13 @@ const (
 // one leader, and so one limit. It reads no clock.
 //
 // No fixed number would do. A megabyte is too little to keep distant members busy, and takes a
-// throttled disk seconds to write. So the limit is scaled by the ratio of a target to the latency of each
-// entry, as in Wei et al., "FAST TCP: Motivation, Architecture, Algorithms, Performance", 2006.
+// throttled disk seconds to write. So the limit is scaled by the ratio of a target to the latency
+// of each entry, as in Wei et al., "FAST TCP: Motivation, Architecture, Algorithms, Performance",
+// 2006.
 //
-// The target cannot be fixed either. Suppose that each sync takes half a second. Every entry is then
-// late, the limit falls to zero, and no commit becomes any faster. The target therefore includes twice
-// the base latency, which is what an entry takes behind a short backlog.
+// The target cannot be fixed either. Suppose that each sync takes half a second. Every entry is
+// then late, the limit falls to zero, and no commit becomes any faster. The target therefore
+// includes twice the base latency, which is what an entry takes behind a short backlog.
 type windowSizer struct {
 	electionTimeout time.Duration
 
@@ -65,12 +69,14 @@ func (w *windowSizer) window(now time.Time, others int) int {
 	return least + max(0, w.limit-others)/2
 }
 
-// target returns the acceptable latency for a member that has proposed the given part of the backlog.
+// target returns the acceptable latency for a member that has proposed the given part of the
+// backlog.
 //
-// Members share the log but not their limits, and never see quite the same latency. With equal targets,
-// the one that sees more would keep lowering its limit, and another would take the room. So a smaller part
-// raises the target, as in Kumar et al., "Swift: Delay is Simple and Effective for Congestion Control in
-// the Datacenter", 2020. That ends at half an election timeout, after which sessions may begin to retry.
+// Members share the log but not their limits, and never see quite the same latency. With equal
+// targets, the one that sees more would keep lowering its limit, and another would take the room.
+// So a smaller part raises the target, as in Kumar et al., "Swift: Delay is Simple and Effective
+// for Congestion Control in the Datacenter", 2020. That ends at half an election timeout, after
+// which sessions may begin to retry.
 func (w *windowSizer) target(part float64) time.Duration {
 	target := w.electionTimeout/targetDivisor + 2*w.base
 	raised := time.Duration(float64(target) / math.Sqrt(part))
@@ -90,8 +96,8 @@ func (w *windowSizer) begin(now time.Time, own, others int) sample {
 // proposal, so a hundred entries that were late together reduce the limit only once.
 func (w *windowSizer) end(now time.Time, s sample) {
 	if s.applied {
-		// Under load there is no short backlog to measure. But it would take no longer than this one did,
-		// and at least its proportion of that time.
+		// Under load there is no short backlog to measure. But it would take no longer than this
+		// one did, and at least its proportion of that time.
 		lowest := s.latency * shortBacklog / time.Duration(max(s.backlog, shortBacklog))
 		w.base = min(max(w.base, lowest), s.latency)
 		if s.latency >= w.slowest || now.Sub(w.slowestAt) > 2*w.slowest {
@@ -104,8 +110,8 @@ func (w *windowSizer) end(now time.Time, s sample) {
 	case s.latency > target:
 		w.limit = min(w.limit, int(float64(s.limit)*target.Seconds()/s.latency.Seconds()))
 	case s.applied && w.slowest <= target:
-		// One prompt entry proves nothing. When a long write ends, the first new entry is written alone,
-		// and all others wait for the next long write.
+		// One prompt entry proves nothing. When a long write ends, the first new entry is written
+		// alone, and all others wait for the next long write.
 		growth := min(target.Seconds()/w.slowest.Seconds(), maxGrowth)
 		if w.slowest <= 2*w.base+w.base/8 { // the entries have only waited for the sync in progress
 			growth = maxGrowth

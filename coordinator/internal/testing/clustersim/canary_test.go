@@ -75,7 +75,8 @@ func (r *run) startCanaries() (canaries []*canary) {
 		go func() {
 			until := p.process.relyOn(callCtx, p.lease)
 			if p.process.ShutdownDeadline.Load() != nil {
-				// Shutdown would wait for the lease, which would hide a handover that ends too early.
+				// Shutdown would wait for the lease, which would hide a handover that ends too
+				// early.
 				_ = p.lease.ReleaseAsync()
 				until = time.Time{} // a release has no lock-delay
 			}
@@ -199,7 +200,8 @@ func (r *run) checkCanaries(canaries []*canary, unaffected []*node) {
 // with ErrRevoked once its process has reconnected, or be granted the revoked request itself.
 //
 // A revocation ends with its cluster. Suppose that the process is paused during the revocation, and
-// that all disks are lost before it resumes. Nothing can tell it, so its call continues in the new cluster.
+// that all disks are lost before it resumes. Nothing can tell it, so its call continues in the new
+// cluster.
 func (r *run) checkRevoked(p *canary) {
 	if p.revoked == 0 || p.revokedIn != r.cluster {
 		return

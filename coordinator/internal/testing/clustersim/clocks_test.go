@@ -9,11 +9,11 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 )
 
-// The guarantees allow each clock to run between 0.95 and 1.05 times as fast as real time. The bubble's
-// clock stands for the fastest one, and these rates are relative to it.
+// The guarantees allow each clock to run between 0.95 and 1.05 times as fast as real time. The
+// bubble's clock stands for the fastest one, and these rates are relative to it.
 //
-// No clock may be faster than the bubble's, because the history takes Lease.Remaining as a duration on
-// that clock. A correct lease could otherwise end before the time that the history has recorded.
+// No clock may be faster than the bubble's, because the history takes Lease.Remaining as a duration
+// on that clock. A correct lease could otherwise end before the time that the history has recorded.
 const (
 	fastestClockRate = 1.0
 	slowestClockRate = 0.95 / 1.05

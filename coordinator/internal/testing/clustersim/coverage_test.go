@@ -95,7 +95,8 @@ var rarestPaths = map[string]string{
 	"zone failures survived":               "failed-zone",
 }
 
-// faultsFor returns a value of the flag -fault that makes a path likely, or "" if ordinary seeds do.
+// faultsFor returns a value of the flag -fault that makes a path likely, or "" if ordinary seeds
+// do.
 func faultsFor(path string) string {
 	for _, k := range faultKinds {
 		if path == "fault: "+k.name {

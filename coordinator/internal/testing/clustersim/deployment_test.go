@@ -79,7 +79,8 @@ type strategy struct {
 // rollout is among the kinds of every plan.
 var rollout = faultKind{"rollout", membership, (*run).rollOut}
 
-// deploymentFaults are the kinds of fault that concern the orchestrator. A plan has them more often than faultKinds.
+// deploymentFaults are the kinds of fault that concern the orchestrator. A plan has them more often
+// than faultKinds.
 var deploymentFaults = []faultKind{
 	rollout,
 	{"scaling", membership, func(r *run, _ *node) effect {
@@ -182,7 +183,8 @@ func (r *run) updateDNS() {
 	r.hosts.Store(&hosts)
 }
 
-// startDeployment starts the first processes at about the same time, often with partial DNS answers.
+// startDeployment starts the first processes at about the same time, often with partial DNS
+// answers.
 func (r *run) startDeployment() {
 	r.size = r.Members
 	r.processes = len(r.members)
@@ -212,8 +214,9 @@ func (r *run) sleep(d time.Duration) {
 	time.Sleep(time.Until(end))
 }
 
-// orchestrate starts and stops the processes that it may now, and reports whether work remains. Like
-// Kubernetes, it waits for Started, but not for a terminating process whose disk it does not need.
+// orchestrate starts and stops the processes that it may now, and reports whether work remains.
+// Like Kubernetes, it waits for Started, but not for a terminating process whose disk it does not
+// need.
 func (r *run) orchestrate() (unfinished bool) {
 	r.forgetRepaired()
 	for _, n := range r.terminating {
@@ -259,11 +262,12 @@ func (r *run) orchestrate() (unfinished bool) {
 	return false
 }
 
-// mayTerminate reports whether enough nodes are available without the outdated node n. If n itself is not
-// available, a Deployment also counts the other outdated ones, so that a fix can replace a broken release.
+// mayTerminate reports whether enough nodes are available without the outdated node n. If n itself
+// is not available, a Deployment also counts the other outdated ones, so that a fix can replace a
+// broken release.
 //
-// Two kinds of node do not hold up an undo. A StatefulSet replaces its broken pods. And as the docs say,
-// the operator stops pods with another CA that may have replaced the cluster during an outage.
+// Two kinds of node do not hold up an undo. A StatefulSet replaces its broken pods. And as the docs
+// say, the operator stops pods with another CA that may have replaced the cluster during an outage.
 func (r *run) mayTerminate(n *node) bool {
 	undoing := n.isBad() && !r.isBad()
 	if undoing && (!r.Ephemeral || n.otherCA != nil && (r.mayLoseQuorum || !r.singleFault)) {
@@ -275,7 +279,8 @@ func (r *run) mayTerminate(n *node) bool {
 	return len(available) >= r.processes-r.strategy.unavailable
 }
 
-// runCrashLoop crashes or restarts n if that is due. The node keeps its disk, its address and its DNS record.
+// runCrashLoop crashes or restarts n if that is due. The node keeps its disk, its address and its
+// DNS record.
 func (r *run) runCrashLoop(n *node) {
 	switch {
 	case n.running() && time.Since(n.process.startedAt) >= n.crashesAfter:
@@ -320,7 +325,8 @@ func (r *run) deploy(n *node) {
 	r.startWorkers(n.process)
 }
 
-// terminate calls Shutdown on n in the background. In a slow drain, n instead works until it is killed.
+// terminate calls Shutdown on n in the background. In a slow drain, n instead works until it is
+// killed.
 func (r *run) terminate(n *node, keepVolume bool) {
 	r.logf("  terminate %v", n)
 	n.outdated = false
@@ -373,8 +379,10 @@ func (r *run) finishTermination(n *node) {
 		n.keepsVolume = r.avoidsDeletion(n)
 		// Give the cluster time to replace n. Otherwise:
 		//  1. All members are stopping, so n exits before its successor votes.
-		//  2. n restarts here. Its successor also counts as a process, so n is terminated as surplus.
-		//  3. The catalog of n still marks all members as stopping, so n exits at once. Step 2 repeats.
+		//  2. n restarts here. Its successor also counts as a process, so n is terminated as
+		//     surplus.
+		//  3. The catalog of n still marks all members as stopping, so n exits at once. Step 2
+		//     repeats.
 		r.scaleDownAfter = time.Now().Add(r.upTo(r.TTL))
 	}
 	if n.keepsVolume {
@@ -405,8 +413,9 @@ func (r *run) freeAddress(n *node) {
 	}
 }
 
-// newestCatalog returns the newest catalog of the real cluster on any disk. A deleted disk counts only
-// if its cluster is still the newest on the others, because generations begin anew after a loss of all disks.
+// newestCatalog returns the newest catalog of the real cluster on any disk. A deleted disk counts
+// only if its cluster is still the newest on the others, because generations begin anew after a
+// loss of all disks.
 func (r *run) newestCatalog() *catalog.Catalog {
 	newest := &catalog.Catalog{}
 	deleted := filter(r.allNodes, func(n *node) bool { return n.deleted })
@@ -433,8 +442,9 @@ func (r *run) isListed(n *node) bool {
 	return listed
 }
 
-// needsStore reports whether a group of n may lack a majority of intact stores without that of n. Raft can be
-// ahead of the catalog, so it assumes that each lost learner has been promoted, and each intact leaving voter removed.
+// needsStore reports whether a group of n may lack a majority of intact stores without that of n.
+// Raft can be ahead of the catalog, so it assumes that each lost learner has been promoted, and
+// each intact leaving voter removed.
 func (r *run) needsStore(n *node) bool {
 	return slices.ContainsFunc(r.newestCatalog().Groups, func(g catalog.Group) bool {
 		var hosted bool
@@ -467,7 +477,8 @@ func (r *run) finishRollout() {
 	}
 }
 
-// checkSize checks that the cluster comes to have its size, and that all other processes are its spares.
+// checkSize checks that the cluster comes to have its size, and that all other processes are its
+// spares.
 func (r *run) checkSize() {
 	r.eventually("choose the members", func(ctx context.Context) error {
 		unwanted := slices.ContainsFunc(r.newestCatalog().Members, func(m catalog.Member) bool { return m.Unwanted })
@@ -534,8 +545,8 @@ func (r *run) beginRollout(s strategy) {
 	}
 }
 
-// deleteWithForce deletes some or all nodes without a grace period. It often returns just before the
-// others retire, so that the next fault interrupts the recovery.
+// deleteWithForce deletes some or all nodes without a grace period. It often returns just before
+// the others retire, so that the next fault interrupts the recovery.
 func (r *run) deleteWithForce() {
 	for _, n := range history.Shuffled(r.rng, r.members)[r.rng.IntN(len(r.members)):] {
 		if n.process != nil {
@@ -599,9 +610,9 @@ func (r *run) resize(*node) effect {
 	return affects()
 }
 
-// loseMajority deletes most or all voters of the group that stores the catalog. On persistent storage,
-// it has the cluster recovered. One process survives, perhaps only a spare. It must keep the new ones from starting a cluster, which would
-// not wait for the leases.
+// loseMajority deletes most or all voters of the group that stores the catalog. On persistent
+// storage, it has the cluster recovered. One process survives, perhaps only a spare. It must keep
+// the new ones from starting a cluster, which would not wait for the leases.
 func (r *run) loseMajority(*node) effect {
 	if len(r.members) == 1 || r.avoidsLoss() {
 		return skipped

@@ -36,8 +36,8 @@ func (r *run) copyDisk(n *node, unsyncedPercent int) testcluster.Disk {
 // mount replaces the disk of a stopped member. The image cannot be used again.
 func (r *run) mount(n *node, image testcluster.Disk) { require.NoError(r.t, n.Restore(image)) }
 
-// replaceDisk deletes the stopped node n, and returns a stopped one with the same address and zone. That has an
-// empty data directory, and therefore another ID.
+// replaceDisk deletes the stopped node n, and returns a stopped one with the same address and zone.
+// That has an empty data directory, and therefore another ID.
 func (r *run) replaceDisk(n *node) *node {
 	empty := r.newNode(false)
 	empty.zone = n.zone
@@ -74,9 +74,10 @@ func (r *run) takeBackups() {
 	}
 }
 
-// losePowerDuringSyncs gives the disks different speeds, and keeps them busy. Some or all members then lose power
-// at the same instant, each with other entries unsynced. In half of the cases they restart while the
-// others are cut off, so a quorum that has lost a committed entry would replace it.
+// losePowerDuringSyncs gives the disks different speeds, and keeps them busy. Some or all members
+// then lose power at the same instant, each with other entries unsynced. In half of the cases they
+// restart while the others are cut off, so a quorum that has lost a committed entry would replace
+// it.
 func (r *run) losePowerDuringSyncs(*node) effect {
 	const bursts = 24 // enough for background writes to begin
 	longest := r.ElectionTimeout / 10
@@ -121,8 +122,8 @@ func hostedGroups(status coordinator.Status) (groups []int) {
 	return groups
 }
 
-// startMisconfigured tries to start n with a binary or a setting that contradicts its data directory.
-// Open must refuse, and must leave the directory usable.
+// startMisconfigured tries to start n with a binary or a setting that contradicts its data
+// directory. Open must refuse, and must leave the directory usable.
 func (r *run) startMisconfigured(n *node) effect {
 	joined := n.process.Coordinator.Status().Member.Admitted
 	r.crash(n, afterKill)
@@ -139,9 +140,9 @@ func (r *run) startMisconfigured(n *node) effect {
 	return affects(n)
 }
 
-// startAsOtherCluster restarts n without its volume, with a Size of 1 and with itself as the only seed. It thus
-// forms a cluster of its own, with the same name, at an address of the real one. That cluster grants
-// the same keys, so no other process may use it. Then n gets its volume back.
+// startAsOtherCluster restarts n without its volume, with a Size of 1 and with itself as the only
+// seed. It thus forms a cluster of its own, with the same name, at an address of the real one. That
+// cluster grants the same keys, so no other process may use it. Then n gets its volume back.
 func (r *run) startAsOtherCluster(n *node) effect {
 	if n == r.soleMember {
 		return skipped
@@ -168,8 +169,8 @@ func (r *run) startAsOtherCluster(n *node) effect {
 	return affects(n)
 }
 
-// checkYields restarts n, which is alone in another cluster, with the right seeds. It then finds the real
-// cluster, and must join that.
+// checkYields restarts n, which is alone in another cluster, with the right seeds. It then finds
+// the real cluster, and must join that.
 func (r *run) checkYields(n *node) {
 	want := r.admin.process.Coordinator.Status().ClusterID
 	r.crash(n, afterKill)
@@ -190,15 +191,16 @@ func (r *run) wipeMember(n *node) effect {
 	return affects()
 }
 
-// restartEmpty cuts the power of n, and starts the result of replaceDisk, which it returns. If that would be an
-// avoided history, it does nothing and returns nil.
+// restartEmpty cuts the power of n, and starts the result of replaceDisk, which it returns. If that
+// would be an avoided history, it does nothing and returns nil.
 func (r *run) restartEmpty(n *node) *node {
 	if r.avoidsDeletion(n) || r.avoidsReuse(n.address) {
 		return nil
 	}
 	r.crash(n, afterPowerLoss)
 	empty := r.replaceDisk(n)
-	// A process that is alone has no cluster to learn of. Its old binary would rightly bootstrap one.
+	// A process that is alone has no cluster to learn of. Its old binary would rightly bootstrap
+	// one.
 	alone := !slices.ContainsFunc(without(r.members, empty), (*node).running)
 	if r.rng.IntN(2) == 0 && r.healthy && !alone {
 		r.joinWithOldBinary(empty)
@@ -233,8 +235,9 @@ func (r *run) restoreBackup(n *node) effect {
 	r.damaged = []*node{n}
 	r.mount(n, n.backup.Disk)
 	n.backup = nil
-	// If a member has restarted since the backup, its peers recorded that start during checkProgress.
-	// The restored store repeats a start number that they have seen, so they must refuse it.
+	// If a member has restarted since the backup, its peers recorded that start during
+	// checkProgress. The restored store repeats a start number that they have seen, so they must
+	// refuse it.
 	mustBeRefused := restarted && r.storedState(n).Admitted()
 
 	r.start(n)

@@ -13,7 +13,8 @@ import (
 )
 
 // claimOtherLease checks that a false claim causes no deadlock. The subject holds key and waits for
-// laterKey, which the other process holds. The faulty client waits for key, and claims to hold laterKey.
+// laterKey, which the other process holds. The faulty client waits for key, and claims to hold
+// laterKey.
 func (s *scenario) claimOtherLease() {
 	outer, err := s.subject.Coordinator.Acquire(s.r.ctx, s.key)
 	if err != nil {

@@ -60,8 +60,8 @@ const (
 	anyMember                // or a spare
 	membership               // a member, which may be down; the fault starts a membership change
 	memberData               // a member; it may lose its data, and must then be replaced
-	// Such a fault applies to a member or to all of them. It checks the cluster's reaction while it is
-	// being injected, so it comes first in its round. Other faults may follow before it heals.
+	// Such a fault applies to a member or to all of them. It checks the cluster's reaction while it
+	// is being injected, so it comes first in its round. Other faults may follow before it heals.
 	healthyCluster
 )
 
@@ -190,8 +190,9 @@ func (r *run) partitionFromMembers(n *node) effect {
 	return affects(n)
 }
 
-// partitionForLong separates a minority of the members, and the spares, from the rest, for long enough to
-// retire a store. There may be enough of them for a new cluster. Like a firewall, it may refuse connections.
+// partitionForLong separates a minority of the members, and the spares, from the rest, for long
+// enough to retire a store. There may be enough of them for a new cluster. Like a firewall, it may
+// refuse connections.
 func (r *run) partitionForLong(*node) effect {
 	active := history.Shuffled(r.rng, r.activeMembers())
 	majority := active[:min(len(active), r.size/2+1)]
@@ -208,7 +209,8 @@ func (r *run) partitionForLong(*node) effect {
 }
 
 // catchUpSlowly restarts n after it has missed more entries than Raft's stream may carry at once,
-// and limits the links to it. Later faults of the round then meet a catch-up or a snapshot transfer.
+// and limits the links to it. Later faults of the round then meet a catch-up or a snapshot
+// transfer.
 func (r *run) catchUpSlowly(n *node) effect {
 	const writers = 8
 	const leasesPerElectionSecond = 80 // raftnode allows about 40 KB for each second
@@ -577,7 +579,8 @@ func (r *run) inject(f plannedFault, stepping *node) effect {
 	return e
 }
 
-// forgetRepaired updates r.damaged. A member that is ready has been repaired. A rolling update relies on that too.
+// forgetRepaired updates r.damaged. A member that is ready has been repaired. A rolling update
+// relies on that too.
 func (r *run) forgetRepaired() {
 	r.damaged = slices.DeleteFunc(r.damaged, func(n *node) bool { return n.process != nil && n.process.Coordinator.Ready() == nil })
 }

@@ -11,10 +11,12 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// clientWatches is ClientLimits.MaxWatches. Correct clients stay far below what the faulty one leaves.
+// clientWatches is ClientLimits.MaxWatches. Correct clients stay far below what the faulty one
+// leaves.
 const clientWatches = 256
 
-// floodWatches starts more watches than its name may have. It reports whether the member keeps them.
+// floodWatches starts more watches than its name may have. It reports whether the member keeps
+// them.
 func (c *faultyConn) floodWatches() bool {
 	const share = clientWatches / 2
 	c.seq++
@@ -32,9 +34,9 @@ func (c *faultyConn) floodWatches() bool {
 	return wait.Sleep(c.ctx, pause) && c.responds() && wait.Sleep(c.ctx, pause) && pending.Load() > share
 }
 
-// floodReads keeps many linearizable reads in progress on two members, while it commits renewals. The
-// reads on each member share barriers. It reports whether one has missed an entry that another read
-// had returned before it began.
+// floodReads keeps many linearizable reads in progress on two members, while it commits renewals.
+// The reads on each member share barriers. It reports whether one has missed an entry that another
+// read had returned before it began.
 func (c *faultyConn) floodReads() bool {
 	const readersPerMember, readsEach, renewals = 8, 16, 8
 	other := c.dial(c.ctx, history.Pick(c.rng, c.addresses...), c.group, false)

@@ -18,8 +18,9 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// This file has the faults that lose acknowledged state, and the wall clocks that keep tokens rising
-// afterwards. The faults run between rounds, because canaries and scenarios rely on their leases.
+// This file has the faults that lose acknowledged state, and the wall clocks that keep tokens
+// rising afterwards. The faults run between rounds, because canaries and scenarios rely on their
+// leases.
 
 const (
 	year        = 365 * 24 * time.Hour
@@ -41,8 +42,8 @@ func (r *run) jumpWallClock(n *node) effect {
 		if !r.singleFault || r.size == 1 {
 			return skipped
 		}
-		// Another clock may have jumped in the last round. Until the members have learned that it is
-		// right again, they would see two wrong clocks.
+		// Another clock may have jumped in the last round. Until the members have learned that it
+		// is right again, they would see two wrong clocks.
 		time.Sleep(exchangeTime)
 	}
 	jump := history.Pick(r.rng, -50*year, -year, -time.Hour, time.Minute, year, 200*year)
@@ -119,8 +120,8 @@ func (r *run) work(nodes ...*node) {
 	time.Sleep(r.upTo(r.TTL))
 }
 
-// recordLoss is called once no process can be granted a key in the state that is lost. It waits until
-// the slowest healthy clock has passed the tokens from the fastest one.
+// recordLoss is called once no process can be granted a key in the state that is lost. It waits
+// until the slowest healthy clock has passed the tokens from the fastest one.
 func (r *run) recordLoss() {
 	r.losses = append(r.losses, history.Now())
 	if r.avoids(lossWithCounterAhead) {
@@ -128,7 +129,8 @@ func (r *run) recordLoss() {
 	}
 }
 
-// rebuildCluster wipes all members and spares under load. They bootstrap again, and the clients must follow.
+// rebuildCluster wipes all members and spares under load. They bootstrap again, and the clients
+// must follow.
 func (r *run) rebuildCluster() {
 	r.logf("rebuild the cluster")
 	r.work(r.nodes()...)
@@ -239,7 +241,8 @@ func (r *run) continueWithout(lost []*coordinator.Lease, lostTerms []uint64, cop
 	}
 }
 
-// recoverFromConflict recovers the cluster, or waits until it does so itself, if the members find a conflict.
+// recoverFromConflict recovers the cluster, or waits until it does so itself, if the members find a
+// conflict.
 func (r *run) recoverFromConflict() {
 	const meetingTime = 30 * time.Second // for new streams, elections and reports
 	time.Sleep(meetingTime + 10*r.ElectionTimeout)
@@ -253,7 +256,8 @@ func (r *run) recoverFromConflict() {
 	}
 	r.logf("  %s", problem)
 	if r.Ephemeral {
-		// If only the member that has found the conflict retires, the others continue without a new cluster.
+		// If only the member that has found the conflict retires, the others continue without a new
+		// cluster.
 		time.Sleep(r.healingTimeout())
 		for _, n := range r.members {
 			require.NoError(r.t, n.process.Coordinator.Ready(), "%v after the conflict", n)

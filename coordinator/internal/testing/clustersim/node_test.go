@@ -27,8 +27,9 @@ import (
 
 const clusterName = "clustersim"
 
-// node is a member, a spare or a client. A machine that loses its data directory continues as another
-// node; see run.replaceDisk. Only the run's main goroutine uses the fields, except for the clock and the faults.
+// node is a member, a spare or a client. A machine that loses its data directory continues as
+// another node; see run.replaceDisk. Only the run's main goroutine uses the fields, except for the
+// clock and the faults.
 type node struct {
 	*testcluster.Node
 	id      coordinator.NodeID
@@ -245,8 +246,9 @@ const (
 // crash ends the process on n at once.
 func (r *run) crash(n *node, unsyncedPercent int) { r.crashTogether([]*node{n}, unsyncedPercent) }
 
-// crashTogether ends the processes on nodes at the same instant, and returns how many were writing entries.
-// It copies the disks while no goroutine runs, and restores the copies afterwards; see testcluster.Process.Kill.
+// crashTogether ends the processes on nodes at the same instant, and returns how many were writing
+// entries. It copies the disks while no goroutine runs, and restores the copies afterwards; see
+// testcluster.Process.Kill.
 func (r *run) crashTogether(nodes []*node, unsyncedPercent int) (writing int) {
 	synctest.Wait()
 	disks := make([]testcluster.Disk, len(nodes))

@@ -23,9 +23,10 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// overload limits the bandwidth of all logs. For two TTLs, or until the fault heals, a client and up to
-// three members then start twice as many calls as one group can commit, without waiting for earlier ones.
-// No process may lose a lease, and in the second TTL the group must grant at least half of what it can.
+// overload limits the bandwidth of all logs. For two TTLs, or until the fault heals, a client and
+// up to three members then start twice as many calls as one group can commit, without waiting for
+// earlier ones. No process may lose a lease, and in the second TTL the group must grant at least
+// half of what it can.
 func (r *run) overload(*node) effect {
 	const (
 		// Each call costs real time, so the calls are few and large.
@@ -81,7 +82,8 @@ func (r *run) overload(*node) effect {
 }
 
 // flood limits the bandwidth of all logs, and sends the members twice as much in batches of Cancel
-// commands. It lasts for one TTL. No process may lose a lease, and every try of a free key must succeed.
+// commands. It lasts for one TTL. No process may lose a lease, and every try of a free key must
+// succeed.
 func (r *run) flood(*node) effect {
 	const bytesPerElection = 500_000
 	bytesPerSecond := int(bytesPerElection / r.ElectionTimeout.Seconds())
@@ -114,9 +116,9 @@ func (r *run) flood(*node) effect {
 	}}
 }
 
-// slowAllDisks delays each write of every member by up to a quarter of the election timeout. That must cost
-// no lease, and must not be taken for an overload: a burst that is many times the smallest window
-// of a member has to be granted within a TTL.
+// slowAllDisks delays each write of every member by up to a quarter of the election timeout. That
+// must cost no lease, and must not be taken for an overload: a burst that is many times the
+// smallest window of a member has to be granted within a TTL.
 func (r *run) slowAllDisks(*node) effect {
 	const calls = 500
 	delay := r.upTo(r.ElectionTimeout / 4)

@@ -122,8 +122,8 @@ func parseNames[T any](list string, all []T) (values []T, err error) {
 	return values, nil
 }
 
-// pickFaults returns the faults of a round. Half of the rounds have only one, because only then is it
-// known which processes must keep working.
+// pickFaults returns the faults of a round. Half of the rounds have only one, because only then is
+// it known which processes must keep working.
 func pickFaults(rng *rand.Rand, kinds []faultKind) []faultKind {
 	const maxFurtherFaults = 4
 	faults := []faultKind{history.Pick(rng, kinds...)}

@@ -19,8 +19,9 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// This file has a second faulty client, whose name has a policy. The policy changes in each round, but
-// the client only tries what no version allows, because a member may not have reloaded the file yet.
+// This file has a second faulty client, whose name has a policy. The policy changes in each round,
+// but the client only tries what no version allows, because a member may not have reloaded the file
+// yet.
 
 const (
 	restrictedName = "restricted"
@@ -39,8 +40,8 @@ func (r *run) policyFile() string {
 	return r.policies
 }
 
-// changePolicy writes a new version of the policy. It returns the only element of Policy.Read, which
-// differs between versions.
+// changePolicy writes a new version of the policy. It returns the only element of Policy.Read,
+// which differs between versions.
 func (r *run) changePolicy() (marker string) {
 	marker = fmt.Sprint("set at ", time.Now().UnixNano())
 	prefixes := []string{}
@@ -60,7 +61,8 @@ func (r *run) changePolicy() (marker string) {
 	return marker
 }
 
-// checkPolicy checks that every member enforces the version with this marker after the faults have healed.
+// checkPolicy checks that every member enforces the version with this marker after the faults have
+// healed.
 func (r *run) checkPolicy(marker string) {
 	for _, n := range r.activeMembers() {
 		r.eventually(fmt.Sprint("enforce the policy on ", n), func(ctx context.Context) error {

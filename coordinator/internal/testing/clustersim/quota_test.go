@@ -17,14 +17,14 @@ const (
 	clientSessions = 32
 )
 
-// exceedSessions leaves a lease in one session more than its name may have. The sessions remain when
-// the leases have expired, so later ones must reclaim them.
+// exceedSessions leaves a lease in one session more than its name may have. The sessions remain
+// when the leases have expired, so later ones must reclaim them.
 func (c *faultyConn) exceedSessions() bool {
 	return c.exceedQuota("sessions", clientSessions/2+1, func(*statemachine.Acquire, string) []statemachine.Command { return nil })
 }
 
-// exceedBytes leaves a large minimum hold in each of several sessions, which it closes. Together they
-// exceed the quota of its name.
+// exceedBytes leaves a large minimum hold in each of several sessions, which it closes. Together
+// they exceed the quota of its name.
 func (c *faultyConn) exceedBytes() bool {
 	const largeKeys = statemachine.MaxClaims - 1
 	const requestBytes = largeKeys * (192 + statemachine.MaxKeyBytes) // at least
@@ -38,9 +38,9 @@ func (c *faultyConn) exceedBytes() bool {
 	})
 }
 
-// exceedQuota makes one request in each of n new sessions, and reports whether the group has held all
-// of them at once. extend may add keys with the given prefix to a request, and returns the commands that
-// follow it.
+// exceedQuota makes one request in each of n new sessions, and reports whether the group has held
+// all of them at once. extend may add keys with the given prefix to a request, and returns the
+// commands that follow it.
 func (c *faultyConn) exceedQuota(resource string, n int, extend func(a *statemachine.Acquire, prefix string) []statemachine.Command) bool {
 	template := c.acquire()
 	first := c.key() + "/first/"
@@ -62,8 +62,8 @@ func (c *faultyConn) exceedQuota(resource string, n int, extend func(a *statemac
 		})
 	}
 	wg.Wait()
-	// Grants would prove nothing, because the first request may have ended before the last one was made.
-	// A page shows a single state.
+	// Grants would prove nothing, because the first request may have ended before the last one was
+	// made. A page shows a single state.
 	result, _ := c.Query(c.ctx, c.group, protocol.Query{List: &protocol.ListQuery{Prefix: first, Limit: n}})
 	return len(result.Page) == n
 }

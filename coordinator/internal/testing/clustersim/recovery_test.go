@@ -64,8 +64,9 @@ func (r *run) reconfigure() {
 	}
 }
 
-// recover orders a recovery, often with another layout. Before it lets that finish, it may crash the command
-// and a member at random points. It checks that no key is granted while a lease of the old cluster may remain.
+// recover orders a recovery, often with another layout. Before it lets that finish, it may crash
+// the command and a member at random points. It checks that no key is granted while a lease of the
+// old cluster may remain.
 func (r *run) recover() {
 	const maxInterruptions = 3
 	if r.Groups <= maxWorkloadGroups && r.rng.IntN(3) == 0 {
@@ -111,7 +112,8 @@ func (r *run) interruptRecovery(plan *admin.RecoveryPlan) {
 	r.reached.add("recoveries interrupted", 1)
 }
 
-// checkHeals checks that every group grants a key again without a command. All listed processes must be running.
+// checkHeals checks that every group grants a key again without a command. All listed processes
+// must be running.
 func (r *run) checkHeals() {
 	mayRecover := !r.singleFault || r.mayLoseQuorum
 	if mayRecover {
@@ -147,7 +149,8 @@ func (r *run) checkHeals() {
 	}
 }
 
-// restartImpatient restarts all members and spares, whose programs have given up waiting for a lock.
+// restartImpatient restarts all members and spares, whose programs have given up waiting for a
+// lock.
 func (r *run) restartImpatient() {
 	r.logf("  all processes exit while they wait")
 	r.crashTogether(r.members, afterKill)
@@ -179,9 +182,9 @@ func (l nodeLog) Write(record []byte) (int, error) {
 	return l.r.log.Write(record)
 }
 
-// checkRetirement is called on any goroutine when n finds its cluster lost. No cluster may be running with a
-// majority of each group. The check reads the disks, so no partition can hide one. It omits processes that
-// may have started after the last round of n.
+// checkRetirement is called on any goroutine when n finds its cluster lost. No cluster may be
+// running with a majority of each group. The check reads the disks, so no partition can hide one.
+// It omits processes that may have started after the last round of n.
 func (r *run) checkRetirement(n *node) {
 	r.reached.add("automatic retirements checked", 1)
 	if !r.Ephemeral {

@@ -171,8 +171,9 @@ func (r *run) cutPower(nodes []*node) {
 	}
 }
 
-// awaitExchange checks that the members among the nodes that have just failed stay for Config.ReplaceAfter,
-// and are then exchanged if there are enough spares. All groups must have a quorum.
+// awaitExchange checks that the members among the nodes that have just failed stay for
+// Config.ReplaceAfter, and are then exchanged if there are enough spares. All groups must have a
+// quorum.
 func (r *run) awaitExchange(lost []*node) {
 	lost = filter(lost, r.isListed)
 	if len(lost) == 0 {
@@ -214,8 +215,8 @@ func (r *run) requireNoExchange(members []*node, when string) {
 }
 
 // unmountVolumes restarts n, and sometimes a second node, with an empty directory. Their volumes
-// return before, during or after the replacement. Members whose volumes a group needs for its quorum
-// must not be replaced.
+// return before, during or after the replacement. Members whose volumes a group needs for its
+// quorum must not be replaced.
 func (r *run) unmountVolumes(n *node) effect {
 	if r.size == 1 || r.Ephemeral {
 		return skipped

@@ -8,8 +8,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
 )
 
-// rollOutWithoutDisks restarts each member and spare with an empty disk, as a rolling update with ephemeral
-// volumes does if the application does not call Shutdown. It goes on as soon as the last one is ready, and runs no command.
+// rollOutWithoutDisks restarts each member and spare with an empty disk, as a rolling update with
+// ephemeral volumes does if the application does not call Shutdown. It goes on as soon as the last
+// one is ready, and runs no command.
 func (r *run) rollOutWithoutDisks(*node) effect {
 	if r.size == 1 {
 		return skipped

@@ -105,8 +105,8 @@ func simulate(t *testing.T, in input, dir string, res *result) {
 		defer func() { res.Simulated = time.Since(start) }()
 		r.t = t
 		go printProgress(t.Context())
-		// Dragonboat draws election timeouts from a generator that it has seeded with the real time.
-		// Replace it with one that is seeded with a random virtual time.
+		// Dragonboat draws election timeouts from a generator that it has seeded with the real
+		// time. Replace it with one that is seeded with a random virtual time.
 		time.Sleep(rand.N(time.Second))
 		random.LockGuardedRand = random.NewLockedRand()
 		r.network = testcluster.NewNetwork(in.seed, r.report)

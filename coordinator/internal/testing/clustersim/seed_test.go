@@ -20,8 +20,8 @@ import (
 )
 
 // This file runs one seed in a child process. An earlier seed in the same process would have filled
-// caches and advanced global generators, so the seed alone could not repeat the run. The parent also
-// survives a panic or a hang of the child, and can print the command that replays it.
+// caches and advanced global generators, so the seed alone could not repeat the run. The parent
+// also survives a panic or a hang of the child, and can print the command that replays it.
 
 const (
 	replayCommand = "go run ./internal/replay"
@@ -29,14 +29,15 @@ const (
 	childVariable = "PALISADE_SIMULATION_DIR"
 	resultFile    = "result.json"
 
-	// A child prints progressMarker after each progressInterval of virtual time. It is one byte, so that a pipe
-	// cannot split it.
+	// A child prints progressMarker after each progressInterval of virtual time. It is one byte, so
+	// that a pipe cannot split it.
 	progressMarker   = "\x1e"
 	progressInterval = time.Minute
-	// maxProgressTime is the virtual time after which a child prints no more markers. Long seeds take one hour.
+	// maxProgressTime is the virtual time after which a child prints no more markers. Long seeds
+	// take one hour.
 	maxProgressTime = 2 * time.Hour
-	// childTimeout plus -hang is the real time after which a child fails even if it makes progress. It ends a child
-	// whose parent was killed.
+	// childTimeout plus -hang is the real time after which a child fails even if it makes progress.
+	// It ends a child whose parent was killed.
 	childTimeout = time.Hour
 )
 
@@ -69,7 +70,8 @@ func (in input) command() string { return replayCommand + " " + strings.Join(in.
 // runtimeSeed seeds everything that the plan does not decide.
 func (in input) runtimeSeed() uint64 { return newRand(in.seed, in.schedule).Uint64() }
 
-// result describes a finished run. The child reports the exported fields, unless it panics or hangs.
+// result describes a finished run. The child reports the exported fields, unless it panics or
+// hangs.
 type result struct {
 	Simulated      time.Duration
 	SlowestHealing time.Duration     // see run.checkHeals
@@ -89,7 +91,8 @@ func (res result) String() string {
 }
 
 var (
-	// firstError matches a panic, or a message of the testing package with its indented continuation.
+	// firstError matches a panic, or a message of the testing package with its indented
+	// continuation.
 	firstError = regexp.MustCompile(`(?m)^(?:((?:panic|fatal error): .*)|    \S+\.go:\d+: (.*(?:\n        .*)*))`)
 	// These match two fields of a message from package require.
 	requireMessage = regexp.MustCompile(`Messages:\s+(.*)`)
@@ -137,9 +140,10 @@ func runProcess(in input) (res result) {
 	}
 	defer os.RemoveAll(dir)
 
-	// Virtual time stops if a run deadlocks or spins, so no check inside the bubble can fail. The limit starts
-	// again at each progressMarker. One stalled rollout with TLS can need minutes of CPU time, so on a busy
-	// machine a limit for the whole seed, or for a round, would fail a run whose virtual time advances.
+	// Virtual time stops if a run deadlocks or spins, so no check inside the bubble can fail. The
+	// limit starts again at each progressMarker. One stalled rollout with TLS can need minutes of
+	// CPU time, so on a busy machine a limit for the whole seed, or for a round, would fail a run
+	// whose virtual time advances.
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	hang := time.AfterFunc(*hangTimeout, cancel)
@@ -149,10 +153,12 @@ func runProcess(in input) (res result) {
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints all stacks
 	cmd.WaitDelay = 10 * time.Second
-	// Few goroutines can run at any instant of virtual time, so a second thread costs more than it gains.
+	// Few goroutines can run at any instant of virtual time, so a second thread costs more than it
+	// gains.
 	cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
 	if exact {
-		// Paths occur in messages, whose sizes affect their timing. This one is the same in every run.
+		// Paths occur in messages, whose sizes affect their timing. This one is the same in every
+		// run.
 		cmd.Dir = dir
 		cmd.Env = append(cmd.Env, childVariable+"=/proc/self/cwd")
 		cmd.Env = append(cmd.Env, fmt.Sprint("GOREPLAY=", in.runtimeSeed()), "GOGC=off", "GOMEMLIMIT=off", "GODEBUG=", "TZ=UTC")
@@ -184,10 +190,12 @@ func runProcess(in input) (res result) {
 	return res
 }
 
-// printProgress tells the parent that virtual time advances, until ctx is done. It runs in the bubble.
+// printProgress tells the parent that virtual time advances, until ctx is done. It runs in the
+// bubble.
 //
 // If a check waits for something that never happens, heartbeats still advance the time. The markers
-// therefore end at maxProgressTime, and the parent then treats the run like one whose time has stopped.
+// therefore end at maxProgressTime, and the parent then treats the run like one whose time has
+// stopped.
 func printProgress(ctx context.Context) {
 	for range maxProgressTime / progressInterval {
 		if !wait.Sleep(ctx, progressInterval) {
@@ -197,7 +205,8 @@ func printProgress(ctx context.Context) {
 	}
 }
 
-// childOutput collects what a child prints, and calls onProgress in place of storing a progressMarker.
+// childOutput collects what a child prints, and calls onProgress in place of storing a
+// progressMarker.
 type childOutput struct {
 	text       strings.Builder
 	onProgress func()

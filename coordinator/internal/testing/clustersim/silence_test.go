@@ -10,8 +10,8 @@ import (
 
 // silenceLeaders isolates the leader of a group several times while another process has requests.
 // Each silence is shorter than the election timeout, and may end just before or after the limit of
-// protocol.PeerSilence. The leader thus returns during the pings, the suspicions, the election or the
-// switch of its clients. Other faults last too long to produce such false alarms.
+// protocol.PeerSilence. The leader thus returns during the pings, the suspicions, the election or
+// the switch of its clients. Other faults last too long to produce such false alarms.
 func (r *run) silenceLeaders(*node) effect {
 	const silences = 3
 	var affected []*node
@@ -37,8 +37,9 @@ func (r *run) silenceLeaders(*node) effect {
 	return affects(affected...)
 }
 
-// expectResponses makes the monitor report a follower that finds its leader silent. The check begins
-// once the faults of earlier rounds have lost their effect, which may be after the outage's end.
+// expectResponses makes the monitor report a follower that finds its leader silent. The check
+// begins once the faults of earlier rounds have lost their effect, which may be after the outage's
+// end.
 func (r *run) expectResponses(end time.Time) {
 	const stallReplacedWithin = 10 * time.Second
 	from := r.healedAt.Add(stallReplacedWithin + 3*r.ElectionTimeout)

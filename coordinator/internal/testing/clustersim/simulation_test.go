@@ -160,8 +160,9 @@ func testSeed(t *testing.T, in input) result {
 
 // minimize omits faults from a failed run for as long as it fails in the same way.
 //
-// Omitting a fault changes all later timing, even if the failure does not need that fault. A failure
-// that depends on the order of goroutines may then disappear, so each attempt tries a few schedules.
+// Omitting a fault changes all later timing, even if the failure does not need that fault. A
+// failure that depends on the order of goroutines may then disappear, so each attempt tries a few
+// schedules.
 func minimize(in input, failed result) (input, result) {
 	const schedules = 3
 	original := in

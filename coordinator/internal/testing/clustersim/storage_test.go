@@ -112,8 +112,8 @@ func (r *run) checkStorageFailure(n *node) {
 }
 
 // stopFailedMembers ends the storage faults, and stops the processes whose storage has failed, so
-// that run.heal restarts them. Those among unaffected must have kept their canary's lease until now.
-// It returns the rest of unaffected.
+// that run.heal restarts them. Those among unaffected must have kept their canary's lease until
+// now. It returns the rest of unaffected.
 func (r *run) stopFailedMembers(canaries []*canary, unaffected []*node) []*node {
 	for _, n := range r.members {
 		if n.process == nil || n.process.StorageFault.Swap(nil) == nil {

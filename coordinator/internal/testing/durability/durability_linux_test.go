@@ -192,8 +192,8 @@ type trace struct {
 	final   *replay
 }
 
-// runTraced runs the traced workload in a child, which must not crash. Unless the fault was injected,
-// it requires the workload to complete.
+// runTraced runs the traced workload in a child, which must not crash. Unless the fault was
+// injected, it requires the workload to complete.
 func runTraced(t *testing.T, nodes int, fault syscallfault.Fault) trace {
 	t.Helper()
 	dir := testutil.MemoryTempDir(t)
@@ -324,7 +324,8 @@ func (r *replay) checkRecovered(nodes []*testcluster.Process) error {
 	}
 }
 
-// compareReplicas fails while a replica is behind, and for good if it has skipped an entry or applied one twice.
+// compareReplicas fails while a replica is behind, and for good if it has skipped an entry or
+// applied one twice.
 func compareReplicas(nodes []*testcluster.Process) error {
 	for group := 1; group <= groups; group++ {
 		var dumps []string

@@ -30,8 +30,9 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// nodeID is the number by which the harness knows a process across its restarts. The cluster sees it only in
-// the process's name. As in production, each empty data directory draws a random coordinator.NodeID.
+// nodeID is the number by which the harness knows a process across its restarts. The cluster sees
+// it only in the process's name. As in production, each empty data directory draws a random
+// coordinator.NodeID.
 type nodeID uint64
 
 func (id nodeID) name() string { return fmt.Sprintf("node-%d", id) }
@@ -244,14 +245,15 @@ func (c *cluster) newNode() nodeID {
 	return id
 }
 
-// resize starts a call that changes the number of members and waits until the cluster has reconciled.
+// resize starts a call that changes the number of members and waits until the cluster has
+// reconciled.
 func (c *cluster) resize(size int) *rpc.Call {
 	c.size = size
 	return c.admin.send("Resize", size, nil)
 }
 
-// waitSettled waits until the cluster has c.size healthy members, lists the other nodes as spares, and has no
-// change pending. It then checks that every group is fully replicated.
+// waitSettled waits until the cluster has c.size healthy members, lists the other nodes as spares,
+// and has no change pending. It then checks that every group is fully replicated.
 func (c *cluster) waitSettled() (info admin.Cluster) {
 	c.t.Helper()
 	unhealthy := func(m admin.Member) bool { return m.State != admin.MemberActive || m.Problem != "" }

@@ -47,8 +47,8 @@ func newDiskFixture(t *testing.T) diskFixture {
 	return diskFixture{c, leases}
 }
 
-// fillDisk makes the writes of node 1 fail for lack of space, and later kills it. The node must wait.
-// The other nodes must continue without losing a lease.
+// fillDisk makes the writes of node 1 fail for lack of space, and later kills it. The node must
+// wait. The other nodes must continue without losing a lease.
 func (f diskFixture) fillDisk() {
 	p := f.remove(1)
 	p.call("FailWrites", syscall.ENOSPC, nil)

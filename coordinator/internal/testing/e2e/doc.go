@@ -31,11 +31,11 @@
 //
 // TestTorture runs three or four members, up to two spares, and two clients. It injects process,
 // network and disk faults while the cluster is resized, and while members are removed, hand over,
-// or return with an empty or corrupt data directory. The storage is ephemeral, most or all disks are sometimes
-// lost together, and no store is restored. After healing the faults,
-// it requires the change to finish, every worker to acquire a key in
-// every group, and every member to return to its own replicas. By default it
-// injects each kind of fault once and checks that the fault had an effect:
+// or return with an empty or corrupt data directory. The storage is ephemeral, most or all disks
+// are sometimes lost together, and no store is restored. After healing the faults, it requires the
+// change to finish, every worker to acquire a key in every group, and every member to return to its
+// own replicas. By default it injects each kind of fault once and checks that the fault had an
+// effect:
 //
 //	PALISADE_TEST=integration go test ./coordinator/internal/testing/e2e -run TestTorture
 //
@@ -55,8 +55,9 @@
 // # Soak test
 //
 // TestSoak runs three members and two clients with default storage settings, and injects one fault
-// about every 15 seconds. It fails if the heap, goroutines or descriptors of a process that is never
-// restarted, or the members' peak disk use, grow from the second third of the run to the last:
+// about every 15 seconds. It fails if the heap, goroutines or descriptors of a process that is
+// never restarted, or the members' peak disk use, grow from the second third of the run to the
+// last:
 //
 //	go test ./coordinator/internal/testing/e2e -v -run TestSoak -soak 1h -timeout 0
 //

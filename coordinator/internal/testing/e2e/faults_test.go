@@ -161,8 +161,8 @@ func (n *nemesis) replaceMember() fault {
 	return n.replaceAfter(func(dir string) { require.NoError(n.t, os.RemoveAll(dir)) })
 }
 
-// replaceAfter kills a member, calls destroy with its data directory, and restarts it. The cluster must
-// repair itself before the round can end.
+// replaceAfter kills a member, calls destroy with its data directory, and restarts it. The cluster
+// must repair itself before the round can end.
 func (n *nemesis) replaceAfter(destroy func(dir string)) fault {
 	id, ok := n.pickMember()
 	if !ok {
@@ -174,8 +174,8 @@ func (n *nemesis) replaceAfter(destroy func(dir string)) fault {
 	return fault{}
 }
 
-// loseMajority restarts most or all nodes with empty data directories. Unless each group keeps a majority
-// of its stores, the nodes must start another cluster by themselves.
+// loseMajority restarts most or all nodes with empty data directories. Unless each group keeps a
+// majority of its stores, the nodes must start another cluster by themselves.
 func (n *nemesis) loseMajority() fault {
 	ids := history.Shuffled(n.rng, n.healthy())
 	_, err := os.Stat(n.ballastPath())

@@ -213,8 +213,8 @@ func (c proxiedConn) Write(p []byte) (int, error) {
 	return n, resetAsRefused(err)
 }
 
-// resetAsRefused reports a reset as a refusal. A proxy accepts and then resets a connection that its
-// target refuses. Without this translation, proxies would disable fast failover.
+// resetAsRefused reports a reset as a refusal. A proxy accepts and then resets a connection that
+// its target refuses. Without this translation, proxies would disable fast failover.
 func resetAsRefused(err error) error {
 	if errors.Is(err, syscall.ECONNRESET) {
 		return &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
@@ -276,7 +276,8 @@ func (n *Node) Resize(size int, _ *Empty) error {
 func (n *Node) RemoveMember(id coordinator.NodeID, _ *Empty) (err error) {
 	ctx, cancel := waitContext()
 	defer cancel()
-	// A fault can make the removal unsafe until it is healed, or make the cluster exchange the member first.
+	// A fault can make the removal unsafe until it is healed, or make the cluster exchange the
+	// member first.
 	for err = admin.ErrUnsafeChange; errors.Is(err, admin.ErrUnsafeChange); wait.Sleep(ctx, 100*time.Millisecond) {
 		err = admin.RemoveMember(ctx, n.coord, id)
 	}

@@ -25,8 +25,9 @@ var soakTime = flag.Duration("soak", 0, "how long TestSoak runs; 0 skips it")
 // soakFaultInterval is how long the workers run undisturbed between two rounds of faults.
 const soakFaultInterval = 10 * time.Second
 
-// TestSoak checks that a cluster under load and periodic faults uses no more resources at the end of
-// a long run than in its middle. The first third of the run is left for caches and the Raft log to fill.
+// TestSoak checks that a cluster under load and periodic faults uses no more resources at the end
+// of a long run than in its middle. The first third of the run is left for caches and the Raft log
+// to fill.
 func TestSoak(t *testing.T) {
 	if *soakTime == 0 {
 		t.Skip("set -soak to run this test")
@@ -42,7 +43,8 @@ func TestSoak(t *testing.T) {
 	c.addProxies()
 	n := newNemesis(t.Context(), c)
 	defer n.report()
-	// A restart would hide a leak, so one member and one client see only the restarts of the others.
+	// A restart would hide a leak, so one member and one client see only the restarts of the
+	// others.
 	n.neverRestarted = []nodeID{c.ids[0], c.clients[0]}
 	kinds := slices.Concat(processFaults, storageFaults, networkFaults, clientFaults, []faultKind{wipeAndReplace})
 	kinds = slices.DeleteFunc(kinds, func(k faultKind) bool { return k.killsLeader })

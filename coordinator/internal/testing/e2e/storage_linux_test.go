@@ -27,8 +27,8 @@ func (c *cluster) waitStorageErr(id nodeID) string {
 	return c.sample(id).StorageErr
 }
 
-// requireContinues checks that node 1 has reported the cause of a storage failure, to its application and
-// to the cluster, and that all nodes keep their leases and work.
+// requireContinues checks that node 1 has reported the cause of a storage failure, to its
+// application and to the cluster, and that all nodes keep their leases and work.
 func (f diskFixture) requireContinues(cause string) {
 	start := time.Now()
 	require.Contains(f.t, f.waitStorageErr(1), cause)
@@ -44,7 +44,8 @@ func (f diskFixture) requireContinues(cause string) {
 	})
 }
 
-// closeFailed releases the leases of node 1 and closes it. Goroutines may remain, so it is then killed.
+// closeFailed releases the leases of node 1 and closes it. Goroutines may remain, so it is then
+// killed.
 func (f diskFixture) closeFailed() {
 	p := f.remove(1)
 	p.call("Drain", nil, nil)
@@ -75,8 +76,8 @@ func TestStorageFailure_ProcessContinues(t *testing.T) {
 	f.checkRound(f.round)
 }
 
-// damages are the ways in which TestStorageFailure_DamagedFiles damages a file. They return an error if
-// the node has deleted it meanwhile.
+// damages are the ways in which TestStorageFailure_DamagedFiles damages a file. They return an
+// error if the node has deleted it meanwhile.
 var damages = map[string]func(path string) error{
 	"delete":   os.Remove,
 	"truncate": func(path string) error { return os.Truncate(path, 0) },
@@ -91,7 +92,8 @@ var damages = map[string]func(path string) error{
 	},
 }
 
-// fileKinds returns the files under dir by kind. Files whose paths differ only in digits are of one kind.
+// fileKinds returns the files under dir by kind. Files whose paths differ only in digits are of one
+// kind.
 func fileKinds(dir string) map[string][]string {
 	kinds := map[string][]string{}
 	_ = filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
@@ -106,8 +108,8 @@ func fileKinds(dir string) map[string][]string {
 
 var numbers = regexp.MustCompile(`[0-9][0-9A-F]*`)
 
-// Node 1 may not need the damaged files again, or it may stop its replicas. Either way its process must
-// keep working, and must close. The nightly tier tries every kind of file in every way.
+// Node 1 may not need the damaged files again, or it may stop its replicas. Either way its process
+// must keep working, and must close. The nightly tier tries every kind of file in every way.
 func TestStorageFailure_DamagedFiles(t *testing.T) {
 	integration(t)
 	type trial struct{ kind, damage string }
@@ -155,8 +157,8 @@ func TestStorageFailure_DamagedFiles(t *testing.T) {
 
 var storageFaults = []faultKind{{name: "disk error", inject: (*nemesis).failDisk, needsHealthy: true, restarts: true}}
 
-// failDisk makes the writes of a member fail. Its workers keep running through the other members until
-// the fault is healed by a restart.
+// failDisk makes the writes of a member fail. Its workers keep running through the other members
+// until the fault is healed by a restart.
 func (n *nemesis) failDisk() fault {
 	id := history.Pick(n.rng, n.withReplicas(n.healthy())...)
 	p := n.running[id]

@@ -139,8 +139,9 @@ func (n *Node) StartWorkers(load Workload, _ *Empty) error {
 	return nil
 }
 
-// lockFreshKeys locks and releases new keys until the pool stops. Any state that outlives its key then
-// shows as growth. The requests are large, so that the Raft log reaches its full size within minutes.
+// lockFreshKeys locks and releases new keys until the pool stops. Any state that outlives its key
+// then shows as growth. The requests are large, so that the Raft log reaches its full size within
+// minutes.
 func (p *workerPool) lockFreshKeys() {
 	const (
 		interval       = 50 * time.Millisecond

@@ -104,7 +104,8 @@ func (c *Cluster) AddClientAs(name string, changes ...func(*coordinator.ClientCo
 	return &Node{c.Cluster.AddClient(slices.Insert(changes, 0, withTTL, withName)...), c}
 }
 
-// AddMembers starts count spares, and raises the size by as many. It does not wait for their replicas.
+// AddMembers starts count spares, and raises the size by as many. It does not wait for their
+// replicas.
 func (c *Cluster) AddMembers(t testing.TB, operator *coordinator.Coordinator, count int) {
 	t.Helper()
 	var added []*coordinator.Coordinator
@@ -127,8 +128,8 @@ func (c *Cluster) Nodes() (nodes []*Node) {
 	return nodes
 }
 
-// WaitFor waits until cond returns true. It checks again after every log entry, so a cond that takes
-// locks would keep virtual time from passing. Use testutil.Poll for that.
+// WaitFor waits until cond returns true. It checks again after every log entry, so a cond that
+// takes locks would keep virtual time from passing. Use testutil.Poll for that.
 func (c *Cluster) WaitFor(t testing.TB, cond func() bool) {
 	t.Helper()
 	require.NoError(t, c.Await(Context(t), "condition", cond))

@@ -16,7 +16,8 @@ import (
 // PolicyFile is the path of a policy file.
 type PolicyFile string
 
-// NewPolicyFile creates a policy file. tenants is the text between the braces of its field "tenants".
+// NewPolicyFile creates a policy file. tenants is the text between the braces of its field
+// "tenants".
 func NewPolicyFile(t testing.TB, tenants string) PolicyFile {
 	f := PolicyFile(filepath.Join(t.TempDir(), "policies.json"))
 	f.Write(t, tenants)
@@ -35,7 +36,8 @@ func (f PolicyFile) Write(t testing.TB, tenants string) {
 	require.NoError(t, os.Rename(temporary, string(f)))
 }
 
-// Set is like Write, but also waits until the members have reloaded the file. It needs virtual time.
+// Set is like Write, but also waits until the members have reloaded the file. It needs virtual
+// time.
 func (f PolicyFile) Set(t testing.TB, tenants string) {
 	f.Write(t, tenants)
 	time.Sleep(host.PolicyReloadInterval + time.Millisecond)

@@ -235,7 +235,8 @@ func TestCheck_LockFeatures(t *testing.T) {
 	}
 }
 
-// Each row has a cause of ErrLocked, a time at which it may block the key, and one at which it cannot.
+// Each row has a cause of ErrLocked, a time at which it may block the key, and one at which it
+// cannot.
 func TestCheck_EveryCauseOfErrLockedEnds(t *testing.T) {
 	type records = []history.Record
 	const hour = history.Instant(time.Hour)

@@ -48,8 +48,8 @@ func (c *Client) ReleaseDetached(ctx context.Context, h coordinator.Handle) erro
 	return err
 }
 
-// withDetached returns the End of a lease with the period in which its detached lock ends. calls lists
-// the Detach and Release records of the lease that may have had an effect.
+// withDetached returns the End of a lease with the period in which its detached lock ends. calls
+// lists the Detach and Release records of the lease that may have had an effect.
 func withDetached(end Record, calls []Record) Record {
 	promised := end.Call
 	released := Never

@@ -28,8 +28,9 @@
 //   - The keys of a multi-key request are all held when the call returns (G8).
 //   - A key stays locked for a lease's minimum hold after the grant, and for its
 //     lock-delay after an unclean end. A Revoke with WithEndDelay may shorten both.
-//   - A detached lock lasts for the duration of each successful Detach and ExtendDetached, unless it
-//     is released or ended like a minimum hold. Its handle has no success once the key has another holder.
+//   - A detached lock lasts for the duration of each successful Detach and ExtendDetached, unless
+//     it is released or ended like a minimum hold. Its handle has no success once the key has
+//     another holder.
 //   - A revoked lease is valid for at most one more TTL, and the rules above still
 //     apply to it. Only a revoked lease reports ErrRevoked.
 //   - TryAcquire returns ErrLocked only if another request may have been holding
@@ -41,13 +42,13 @@
 // # Unknown outcomes
 //
 // A write with an unknown outcome may take effect once, at any time after it started. A lost lease,
-// an unconfirmed release or a delay explains ErrLocked until a conflicting request is granted. A failed
-// acquire explains it until a conflicting request that must be behind it in the queue is granted.
-// Time alone ends none of these, because an outage can prolong them.
+// an unconfirmed release or a delay explains ErrLocked until a conflicting request is granted. A
+// failed acquire explains it until a conflicting request that must be behind it in the queue is
+// granted. Time alone ends none of these, because an outage can prolong them.
 //
-// If a process gets no further answer from a group, the history cannot show when its failed acquires
-// arrived. Check assumes that they arrive within 30 minutes of its last acquire, and that one that takes
-// more than two TTLs stays until it expires.
+// If a process gets no further answer from a group, the history cannot show when its failed
+// acquires arrived. Check assumes that they arrive within 30 minutes of its last acquire, and that
+// one that takes more than two TTLs stays until it expires.
 //
 // # Unchecked properties
 //

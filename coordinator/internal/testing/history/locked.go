@@ -12,12 +12,12 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// This file checks that each ErrLocked had a cause. A history does not show when a group removes a failed
-// request, a lost lease or a delay, and an outage can postpone that for any time. But it has later
-// grants, which the group could not have made before.
+// This file checks that each ErrLocked had a cause. A history does not show when a group removes a
+// failed request, a lost lease or a delay, and an outage can postpone that for any time. But it has
+// later grants, which the group could not have made before.
 
-// No guarantee limits the time that a command takes to reach its group. These assumptions apply only
-// if no later answer to its process shows that it has arrived.
+// No guarantee limits the time that a command takes to reach its group. These assumptions apply
+// only if no later answer to its process shows that it has arrived.
 const (
 	// usualTransitTTLs is the time after which a request counts as late; see mayBeLate.
 	usualTransitTTLs = 2
@@ -111,8 +111,9 @@ func (a answers) arrivedBy(c claim) Instant {
 }
 
 // removedBy returns a time by which the failed claim c had left its key's queue, or Never, provided
-// that it joined the queue no later than arrival. A request that is made after that is behind c (G7),
-// and so is any later one of c's own process (G9). If they conflict, its grant shows that c is gone.
+// that it joined the queue no later than arrival. A request that is made after that is behind c
+// (G7), and so is any later one of c's own process (G9). If they conflict, its grant shows that c
+// is gone.
 func (a answers) removedBy(c claim, arrival Instant) Instant {
 	for _, later := range calledAfter(a.grants[c.key], min(arrival, c.returned())) {
 		behind := later.Call > arrival || later.process() == c.process()
@@ -127,7 +128,8 @@ func (a answers) removedBy(c claim, arrival Instant) Instant {
 type span struct {
 	claim
 	until Instant
-	// lateUntil is the time until which it may have blocked the key if it arrived late; see mayBeLate.
+	// lateUntil is the time until which it may have blocked the key if it arrived late; see
+	// mayBeLate.
 	lateUntil Instant
 }
 

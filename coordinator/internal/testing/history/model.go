@@ -274,7 +274,8 @@ func (x leaseIndex) checkRevoked() (errs []error) {
 	return errs
 }
 
-// mayBeRevoked reports whether an administrator may have revoked the granted request r by the given time.
+// mayBeRevoked reports whether an administrator may have revoked the granted request r by the given
+// time.
 func (x leaseIndex) mayBeRevoked(r Record, by Instant) bool {
 	return slices.ContainsFunc(x.revokesOf(r), func(call Record) bool { return call.Call <= by })
 }

@@ -87,8 +87,8 @@ type Record struct {
 	// is Never unless the release was confirmed. Neither includes a minimum hold or lock-delay.
 	Call   Instant `json:"call"`
 	Return Instant `json:"return"`
-	// GaveUp is a time just after a call on a Coordinator or a lease returned with an Unknown outcome.
-	// It is zero if the call never returned.
+	// GaveUp is a time just after a call on a Coordinator or a lease returned with an Unknown
+	// outcome. It is zero if the call never returned.
 	GaveUp Instant `json:"gaveUp,omitempty"`
 }
 

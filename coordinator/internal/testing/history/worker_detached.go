@@ -55,8 +55,8 @@ func (w *Worker) findDetached(ctx context.Context, key string) error {
 	return w.useHandle(ctx, coordinator.NewHandle(key, info.Delayed[0].Token, sharedSecret))
 }
 
-// useHandle extends or releases a lock, which may have ended. It then tries to acquire the key, so that the
-// history shows whether that is free.
+// useHandle extends or releases a lock, which may have ended. It then tries to acquire the key, so
+// that the history shows whether that is free.
 func (w *Worker) useHandle(ctx context.Context, h coordinator.Handle) (err error) {
 	w.WaitRunning()
 	switch {

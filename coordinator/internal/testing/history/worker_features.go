@@ -39,7 +39,8 @@ func (w *Worker) randomFeatures(set []string) (keys []string, opts []coordinator
 	return keys, opts
 }
 
-// lockRepeatedly locks a key several times without a pause, so that requests follow their own releases.
+// lockRepeatedly locks a key several times without a pause, so that requests follow their own
+// releases.
 func (w *Worker) lockRepeatedly(ctx context.Context, key string) error {
 	ctx, cancel := context.WithTimeout(ctx, w.TTL)
 	defer cancel()
@@ -243,5 +244,6 @@ func CountFeatures(counts map[string]uint64, records []Record) {
 	}
 }
 
-// maxLockDelay returns the longest lock-delay of the workload. MaxTTL must allow it with the default TTL.
+// maxLockDelay returns the longest lock-delay of the workload. MaxTTL must allow it with the
+// default TTL.
 func (w *Worker) maxLockDelay() time.Duration { return w.TTL / 4 }

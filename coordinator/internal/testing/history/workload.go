@@ -44,10 +44,11 @@ type Process struct {
 
 	Stopping atomic.Bool // calls may fail with ErrClosed
 	Crashed  atomic.Bool // the process is dead, so its leases must not be released
-	// Overloading is set while a client also makes more calls than the cluster can commit. Their releases
-	// wait behind later acquires, so their leases can use up the client's quota.
+	// Overloading is set while a client also makes more calls than the cluster can commit. Their
+	// releases wait behind later acquires, so their leases can use up the client's quota.
 	Overloading atomic.Bool
-	// ShutdownDeadline is set if Shutdown is called while workers run. It is the deadline of that call.
+	// ShutdownDeadline is set if Shutdown is called while workers run. It is the deadline of that
+	// call.
 	ShutdownDeadline atomic.Pointer[time.Time]
 
 	names atomic.Uint64

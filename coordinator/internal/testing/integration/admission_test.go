@@ -95,9 +95,9 @@ func TestAdmission_WipedNodeCannotVote(t *testing.T) {
 
 // The cluster runs in virtual time, because a member that a busy machine delays has reason to warn.
 //
-// Dragonboat has one logger per process, and its records go only to the members outside a bubble. So an
-// idle member outside the bubble collects them. The test is not parallel, or that member would
-// also collect the records of other tests.
+// Dragonboat has one logger per process, and its records go only to the members outside a bubble.
+// So an idle member outside the bubble collects them. The test is not parallel, or that member
+// would also collect the records of other tests.
 func TestAdmission_RoutineChangesLogNoWarnings(t *testing.T) {
 	testutil.Integration(t)
 	var collectorLogs testutil.Buffer

@@ -27,8 +27,8 @@ import (
 func TestClients_Churn(t *testing.T) {
 	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
-		// A round must end before its first lease expires. Close takes a second on a client that holds a
-		// lease, so perRound/workers seconds must be less than the TTL.
+		// A round must end before its first lease expires. Close takes a second on a client that
+		// holds a lease, so perRound/workers seconds must be less than the TTL.
 		const workers, perRound = 50, 200
 		rounds := testutil.ByTier(0, 4, 100)
 		maxSessions := testutil.ByTier(0, 150, 4096)

@@ -169,8 +169,8 @@ func TestClose_ManyLeases(t *testing.T) {
 	})
 }
 
-// stallSnapshots returns a network that blocks outgoing snapshot chunks while gate is closed, like a
-// peer that has stopped reading.
+// stallSnapshots returns a network that blocks outgoing snapshot chunks while gate is closed, like
+// a peer that has stopped reading.
 func stallSnapshots(inner netstream.Network, gate *harness.Gate) netstream.Network {
 	return &serviceNetwork{Network: inner, service: protocol.ServiceSnapshot, beforeWrite: func(c *serviceConn) error {
 		if c.writes == 1 {

@@ -33,8 +33,9 @@ const (
 	maxPause = 3 * time.Second
 )
 
-// deployment is a set of processes with ephemeral disks that one DNS name lists. It starts and stops a process
-// only when the test says so. Package clustersim has the model of Kubernetes, with rollouts and crash loops.
+// deployment is a set of processes with ephemeral disks that one DNS name lists. It starts and
+// stops a process only when the test says so. Package clustersim has the model of Kubernetes, with
+// rollouts and crash loops.
 type deployment struct {
 	*harness.Cluster
 	t           *testing.T
@@ -135,7 +136,8 @@ func (d *deployment) connect() *coordinator.Coordinator {
 	}).Coordinator()
 }
 
-// requireSettled waits until size pods are healthy members of one cluster, and the others are its spares.
+// requireSettled waits until size pods are healthy members of one cluster, and the others are its
+// spares.
 func (d *deployment) requireSettled(size int, limit time.Duration) (info admin.Cluster) {
 	d.t.Helper()
 	d.terminating.Wait()
@@ -198,7 +200,8 @@ func TestDeployment_KeepsLeases(t *testing.T) {
 		},
 		"all replaced at once": func(d *deployment) {
 			d.add(3)
-			// A member must not exit while it is still dialing a successor that has just been chosen.
+			// A member must not exit while it is still dialing a successor that has just been
+			// chosen.
 			const delay = 60 * time.Millisecond
 			for _, old := range d.pods[:3] {
 				for _, successor := range d.pods[3:] {

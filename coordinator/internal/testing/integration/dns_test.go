@@ -191,8 +191,8 @@ func TestDNS_MemberRestartsDuringFailure(t *testing.T) {
 	}
 }
 
-// A StatefulSet is updated. Each pod returns with its volume and a new IP address. Its old address does
-// not answer, and the names resolve to that one for another 30 seconds.
+// A StatefulSet is updated. Each pod returns with its volume and a new IP address. Its old address
+// does not answer, and the names resolve to that one for another 30 seconds.
 func TestDNS_RolloutWithStaleCache(t *testing.T) {
 	const cacheTime = 30 * time.Second
 	for name, tt := range map[string]struct {

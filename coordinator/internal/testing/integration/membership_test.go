@@ -79,7 +79,8 @@ func requireBlocks(t *testing.T, call func(context.Context) error) error {
 	return err
 }
 
-// requirePending asserts that a membership change does not finish within two election timeouts, which is no outage.
+// requirePending asserts that a membership change does not finish within two election timeouts,
+// which is no outage.
 func requirePending(t *testing.T, operator *coordinator.Coordinator) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*harness.ElectionTimeout)

@@ -30,7 +30,8 @@ import (
 // Each call costs real time, so most of these tests make few and large ones.
 var fullMetadata = coordinator.WithMetadata(strings.Repeat("m", statemachine.MaxMetadataBytes))
 
-// A loadedCluster has the production defaults, and members that each have one disk for all their groups.
+// A loadedCluster has the production defaults, and members that each have one disk for all their
+// groups.
 type loadedCluster struct {
 	*harness.Cluster
 	syncTime       atomic.Int64 // a time.Duration
@@ -69,8 +70,8 @@ func newLoadedCluster(t *testing.T, members int, opts ...locktest.Option) *loade
 	return c
 }
 
-// addCallers starts that many clients of one tenant. With 0, it returns the members instead. Each caller
-// holds a lease, which must still be held when the test ends.
+// addCallers starts that many clients of one tenant. With 0, it returns the members instead. Each
+// caller holds a lease, which must still be held when the test ends.
 func (c *loadedCluster) addCallers(t *testing.T, clients int) []*harness.Node {
 	var callers []*harness.Node
 	for range clients {
@@ -86,7 +87,8 @@ func (c *loadedCluster) addCallers(t *testing.T, clients int) []*harness.Node {
 	return callers
 }
 
-// burst acquires count keys at once, and returns how long that takes. No lease may be lost meanwhile.
+// burst acquires count keys at once, and returns how long that takes. No lease may be lost
+// meanwhile.
 func burst(t *testing.T, callers []*harness.Node, count int, prefix string, opts ...coordinator.AcquireOption) time.Duration {
 	ctx := harness.Context(t)
 	leases := make([]*coordinator.Lease, count)

@@ -37,8 +37,8 @@ func usageOf(t *testing.T, operator *coordinator.Coordinator, name string) admin
 	return list[i]
 }
 
-// lockInTurn starts clients with the same name one after the other, until one is refused. Each calls
-// lock and then crashes. It returns the number of successes, and the error.
+// lockInTurn starts clients with the same name one after the other, until one is refused. Each
+// calls lock and then crashes. It returns the number of successes, and the error.
 func lockInTurn(c *harness.Cluster, name string, lock func(client *coordinator.Coordinator, key string) error) (int, error) {
 	for n := 0; ; n++ {
 		client := c.AddClientAs(name)

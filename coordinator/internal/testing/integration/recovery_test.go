@@ -117,7 +117,8 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 				c.Isolate(holder.ID())
 				var opts admin.RecoveryOptions
 				if len(lost) == 3 {
-					// A seed that does not answer keeps the empty processes from starting a cluster by themselves.
+					// A seed that does not answer keeps the empty processes from starting a cluster
+					// by themselves.
 					silent := c.AddNode()
 					silent.Kill()
 					opts.Stopped = []string{silent.Address()}
@@ -177,7 +178,8 @@ func TestRecovery_InterruptedWait(t *testing.T) {
 		require.EqualValues(t, 1, repeated.Generation)
 
 		loseDisks(c, 2, 3)
-		// While node 1 still reports that it leads, the command would only resume the previous recovery.
+		// While node 1 still reports that it leads, the command would only resume the previous
+		// recovery.
 		waitCluster(t, n.Coordinator(), func(info admin.Cluster) bool { return info.Stale })
 		startRecovery(t, n.Coordinator(), admin.RecoveryOptions{})
 		time.Sleep(pastShortWait)
@@ -241,7 +243,8 @@ func TestRecovery_SoleMemberWithoutNetwork(t *testing.T) {
 	})
 }
 
-// A justCanceled context has an error once canceled is set, but has not woken those who wait for it yet.
+// A justCanceled context has an error once canceled is set, but has not woken those who wait for it
+// yet.
 type justCanceled struct {
 	context.Context
 	canceled atomic.Bool
@@ -254,7 +257,8 @@ func (c *justCanceled) Err() error {
 	return nil
 }
 
-// A recovery ends an outer lease, and so cancels a nested Acquire at the moment at which its request fails.
+// A recovery ends an outer lease, and so cancels a nested Acquire at the moment at which its
+// request fails.
 func TestRecovery_CanceledAcquireIsNoOutage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -494,7 +498,8 @@ func logTo(log *testutil.Buffer) func(*member.Config) {
 	return func(cfg *member.Config) { cfg.Logger = slog.New(slog.NewTextHandler(log, nil)) }
 }
 
-// Package clustersim has the losses that Kubernetes causes by itself: bad releases, crash loops and recreations.
+// Package clustersim has the losses that Kubernetes causes by itself: bad releases, crash loops and
+// recreations.
 func TestRecovery_WithoutCommand(t *testing.T) {
 	for name, loss := range map[string]func(*deployment){
 		"two deleted with force": func(d *deployment) {

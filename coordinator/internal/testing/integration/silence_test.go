@@ -54,8 +54,8 @@ func TestFailover_SilentLeader(t *testing.T) {
 	}
 }
 
-// No client has a second connection. A queued request has no proposal in flight, and its client learns
-// of the grant only after it has left the member.
+// No client has a second connection. A queued request has no proposal in flight, and its client
+// learns of the grant only after it has left the member.
 func TestFailover_ManyClientsLeaveSilentMember(t *testing.T) {
 	t.Parallel()
 	const e, ttl, frozen, holders = member.DefaultElectionTimeout, coordinator.DefaultTTL, 1, 65

@@ -136,7 +136,8 @@ func TestStarted_UndoOfLateCrash(t *testing.T) {
 		d := newDeployment(t)
 		d.create(3, defaultMaxTTL)
 		d.requireSettled(3, maxHealingTime)
-		// One pod runs between two crashes, so the new pods learn of the cluster and need both waits.
+		// One pod runs between two crashes, so the new pods learn of the cluster and need both
+		// waits.
 		d.pods[0].Kill()
 		d.pods[1].Kill()
 		d.cacheAnswers()

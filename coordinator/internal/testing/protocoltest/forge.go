@@ -19,7 +19,8 @@ import (
 // This file sends the messages with which a node that is not a member could try to stop a
 // cluster. It is for tests.
 
-// StorePath returns the path of the current store in a data directory, or dir itself if it has none.
+// StorePath returns the path of the current store in a data directory, or dir itself if it has
+// none.
 func StorePath(dir string) string {
 	if stores, _ := datadir.Stores(dir); len(stores) > 0 {
 		return stores[0]
@@ -69,8 +70,8 @@ type forgedReport struct {
 	Catalog *catalog.Catalog `cbor:"3,keyasint"`
 }
 
-// SendCatalog sends a report with c to a member. It returns nil once the member has responded, and so
-// has decoded it.
+// SendCatalog sends a report with c to a member. It returns nil once the member has responded, and
+// so has decoded it.
 func SendCatalog(ctx context.Context, from *netstream.Endpoint, address string, c *catalog.Catalog) error {
 	frame, err := cbor.Marshal(forgedReport{
 		Start:   datadir.Start{Incarnation: 1},

@@ -64,8 +64,8 @@ var messagePattern = regexp.MustCompile(`(?m)^\S+ = ([0-9a-f]+)$`)
 
 var tagPattern = regexp.MustCompile(`^([1-9][0-9]*),keyasint,omitzero$`)
 
-// listKeys checks the tags of all structs in typ, and writes a line for each struct. The bytes alone
-// would not show that two fields of the same type have swapped their keys.
+// listKeys checks the tags of all structs in typ, and writes a line for each struct. The bytes
+// alone would not show that two fields of the same type have swapped their keys.
 func listKeys(t *testing.T, out *strings.Builder, typ reflect.Type, seen map[reflect.Type]bool) {
 	t.Helper()
 	if seen[typ] {

@@ -118,8 +118,9 @@ func installTraceFilter() (listener int, err error) {
 // creates, resizes or syncs a file, opens one for writing or writes at an offset fails with
 // errno, in any directory. Sockets keep working.
 //
-// If errno is ENOSPC, plain writes to the files now open under dir fail too. The filter knows those only
-// by their descriptors. After any other error a store closes its files, and sockets get their numbers.
+// If errno is ENOSPC, plain writes to the files now open under dir fail too. The filter knows those
+// only by their descriptors. After any other error a store closes its files, and sockets get their
+// numbers.
 //
 // FailWrites does not need a Tracer. It returns an error if no file under dir is
 // open.

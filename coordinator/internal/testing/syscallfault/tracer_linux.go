@@ -151,7 +151,8 @@ func (t *Tracer) handle(c call) (uintptr, syscall.Errno, error) {
 		return 0, t.fault.Errno, nil
 	}
 	if o.Kind == Allocate {
-		// It changes no content, and a file system in memory would spend long on reserving the pages.
+		// It changes no content, and a file system in memory would spend long on reserving the
+		// pages.
 		t.write(o)
 		return 0, 0, nil
 	}

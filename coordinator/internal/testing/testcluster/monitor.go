@@ -120,7 +120,8 @@ func (o *Monitor) ExpectResponses(from time.Time) {
 	o.responsiveFrom = from
 }
 
-// SetSplit suspends the checks while the groups have two histories. It forgets the earlier messages.
+// SetSplit suspends the checks while the groups have two histories. It forgets the earlier
+// messages.
 func (o *Monitor) SetSplit(split bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

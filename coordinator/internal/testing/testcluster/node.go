@@ -37,18 +37,21 @@ type Faults struct {
 
 	// WriteDelay makes a write of log entries take between half of it and all of it.
 	WriteDelay time.Duration
-	// LogBytesPerSecond, unless zero, also delays each write in proportion to the size of its entries.
+	// LogBytesPerSecond, unless zero, also delays each write in proportion to the size of its
+	// entries.
 	LogBytesPerSecond int
 	// FreeBytes is the free disk space that the node sees. Writes succeed whatever its value.
 	FreeBytes uint64
-	// DiskFull blocks writes of log entries, as raftdir.ShortageWaiter does, and overrides FreeBytes.
+	// DiskFull blocks writes of log entries, as raftdir.ShortageWaiter does, and overrides
+	// FreeBytes.
 	DiskFull bool
 	// LogStalled blocks all writes to the log.
 	LogStalled bool
 	// ApplyStalled blocks each replica after it has applied its next entries.
 	ApplyStalled bool
 
-	// BlockedStep is a step of membership changes before which the node blocks; see hooks.Env.OnStep.
+	// BlockedStep is a step of membership changes before which the node blocks; see
+	// hooks.Env.OnStep.
 	BlockedStep string
 	// OldBinary makes the next process support only the machine version before its usual one.
 	OldBinary bool

@@ -19,7 +19,8 @@ type Options struct {
 	Prepare []func(node int, p *Process)
 	// Stopped leaves the start of the members to the test.
 	Stopped bool
-	// Address, if not nil, returns the address of a member on the network. The default is Config.Advertise.
+	// Address, if not nil, returns the address of a member on the network. The default is
+	// Config.Advertise.
 	Address func(node int) string
 	// Report, if not nil, enables the Monitor and receives its violations.
 	Report func(violation string)
@@ -31,6 +32,6 @@ type Options struct {
 var NewOption func(change func(*Options)) any
 
 // SetDefaults is called by locktest.New before it applies its options. harness.Main replaces it, to
-// check every cluster of this repository's tests. An application's clusters are not checked: its tests
-// may break the assumptions of the guarantees on purpose.
+// check every cluster of this repository's tests. An application's clusters are not checked: its
+// tests may break the assumptions of the guarantees on purpose.
 var SetDefaults = func(testing.TB, *Options) {}

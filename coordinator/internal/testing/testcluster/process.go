@@ -81,8 +81,8 @@ func (n *Node) NewProcess(address string) *Process {
 	return p
 }
 
-// Open starts the process as a member or spare. The monitor and the faults name it by node, so that replaces
-// the random ID of an empty data directory.
+// Open starts the process as a member or spare. The monitor and the faults name it by node, so that
+// replaces the random ID of an empty data directory.
 func (p *Process) Open(node coordinator.NodeID, cfg member.Config) (err error) {
 	p.Node.network.Monitor.observeStart(node, p.Address)
 	if p.Node.Faults().OldBinary {
@@ -194,7 +194,8 @@ func (p *Process) fileSystems() host.FileSystems {
 	var systems host.FileSystems
 	stores := vfs.FS(pebbleutil.PrivateFS)
 	if clock.InBubble() {
-		// A sync takes no virtual time and real files lose no writes, so it would only slow the test down.
+		// A sync takes no virtual time and real files lose no writes, so it would only slow the
+		// test down.
 		stores = pebbleutil.NoSyncFS
 		systems.Engine = pebbleutil.NoSyncDragonboatFS
 	}

@@ -7,8 +7,9 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 )
 
-// syncedLogs is the part of the Monitor that follows the disk of one process. It checks that no vote,
-// acknowledgment, commit index or applied entry precedes its sync. It is safe for concurrent use.
+// syncedLogs is the part of the Monitor that follows the disk of one process. It checks that no
+// vote, acknowledgment, commit index or applied entry precedes its sync. It is safe for concurrent
+// use.
 type syncedLogs struct {
 	monitor *Monitor
 	logs    map[logID]syncedLog // guarded by monitor.mu
@@ -46,8 +47,8 @@ func (s *syncedLogs) checkSent(m raftpb.Message) {
 	}
 }
 
-// check reports a violation if less than needed has been synced. A message of an earlier term is exempt: it has
-// waited in a queue, and the next leader may have shortened the log since.
+// check reports a violation if less than needed has been synced. A message of an earlier term is
+// exempt: it has waited in a queue, and the next leader may have shortened the log since.
 func (s *syncedLogs) check(id logID, action string, needed syncedLog) {
 	s.monitor.mu.Lock()
 	defer s.monitor.mu.Unlock()

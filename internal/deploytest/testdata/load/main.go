@@ -1,11 +1,13 @@
-// Command load is the client that TestContainers_Kubernetes runs in a pod. It holds one lease, and keeps
-// taking others until its standard input ends. It fails if a call fails, a lease is lost or a token does not rise.
+// Command load is the client that TestContainers_Kubernetes runs in a pod. It holds one lease, and
+// keeps taking others until its standard input ends. It fails if a call fails, a lease is lost or a
+// token does not rise.
 //
-// It prints "started" once it has the lease. At the end, it prints the number of grants, and the longest
-// time between two grants of one key in seconds.
+// It prints "started" once it has the lease. At the end, it prints the number of grants, and the
+// longest time between two grants of one key in seconds.
 //
-// With -outage, calls may fail and the lease may be lost, but no other client may get its key too early.
-// With -member, it runs a member whose job ignores SIGTERM, and prints for how long it has since taken locks.
+// With -outage, calls may fail and the lease may be lost, but no other client may get its key too
+// early. With -member, it runs a member whose job ignores SIGTERM, and prints for how long it has
+// since taken locks.
 package main
 
 import (
@@ -104,9 +106,9 @@ func main() {
 	fmt.Println(grants.Load(), slices.Max(pauses).Seconds())
 }
 
-// contend asks for the key of held until it gets it, or stopping is set while the lease is held. Each attempt
-// uses a new client, which knows no earlier cluster. The grant must follow the last deadline that the holder
-// has seen, because a holder that is cut off would work until then.
+// contend asks for the key of held until it gets it, or stopping is set while the lease is held.
+// Each attempt uses a new client, which knows no earlier cluster. The grant must follow the last
+// deadline that the holder has seen, because a holder that is cut off would work until then.
 func contend(ctx context.Context, cfg coordinator.ClientConfig, held *coordinator.Lease, stopping *atomic.Bool) {
 	var deadline time.Time
 	for granted := false; !granted && (!stopping.Load() || !held.Held()); {

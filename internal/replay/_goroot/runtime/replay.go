@@ -45,7 +45,8 @@ func ReplaySchedule() (switches, hash uint64) { return replay.switches, replay.h
 //go:nosplit
 func replaying() bool { return replay.enabled && getg().bubble != nil }
 
-// splitMix64 is the generator of Steele, Lea and Flood, "Fast splittable pseudorandom number generators".
+// splitMix64 is the generator of Steele, Lea and Flood, "Fast splittable pseudorandom number
+// generators".
 //
 //go:nosplit
 func splitMix64(state *uint64) uint64 {
