@@ -34,12 +34,13 @@ jobs:
       fail-fast: false
       matrix:
         # The same list as nightly_steps in .ci/run.
-        step: [race, modules, portable, consumer, nightly_tests, nightly_e2e, sweeps, long_simulation, replay, torture, fence_torture, soak, containers, fuzz, lint_modules, "mutation:1/2", "mutation:2/2"]
+        step: [race, modules, portable, consumer, upgrade, newest_go, vulnerabilities, nightly_tests, nightly_e2e, sweeps, long_simulation, replay, torture, fence_torture, soak, containers, fuzz, lint_modules, "mutation:1/2", "mutation:2/2"]
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
+          check-latest: true # govulncheck also reports the standard library
           cache-dependency-path: "**/go.sum"
       - uses: mamba-org/setup-micromamba@v2 # for SeaweedFS and golangci-lint
       - if: matrix.step == 'containers'
