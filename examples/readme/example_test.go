@@ -9,11 +9,11 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// This function compiles the snippet at the top of the README.
-func _(ctx context.Context, db *sql.DB) {
+// readmeSnippet is the snippet at the top of the README.
+func readmeSnippet(ctx context.Context, db *sql.DB) {
 	check(sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL)) // creates the tables for the fences
 
-	c, err := member.Open(ctx, member.Config{Dir: "locks", Size: 1}) // a cluster of one, for development
+	c, err := member.Open(ctx, member.Config{Development: true}) // a cluster of one
 	check(err)
 	defer c.Close()
 	lease, err := c.Acquire(ctx, "report") // renewed until you release it
@@ -22,8 +22,9 @@ func _(ctx context.Context, db *sql.DB) {
 
 	tx, err := db.BeginTx(lease.Context(), nil)
 	check(err)
+	defer tx.Rollback()
 	check(sqlfence.Fence(ctx, tx, sqlfence.PostgreSQL, lease)) // rejects a stale holder
-	_, err = tx.ExecContext(ctx, `UPDATE report SET state = 'done'`)
+	_, err = tx.ExecContext(ctx, `CREATE TABLE IF NOT EXISTS report AS SELECT now()`) // your write
 	check(err)
 	check(tx.Commit())
 }

@@ -35,22 +35,44 @@ func TestGettingStarted_ContainsProgram(t *testing.T) {
 	require.Contains(t, string(guide), program)
 }
 
-func TestGettingStarted_WritesAndStops(t *testing.T) {
-	testutil.Integration(t) // uses a fixed port
-	database := os.Getenv("PALISADE_POSTGRES")
+// openDatabase returns a database, its connection string, and the name of its default schema, which
+// does not exist yet.
+func openDatabase(t *testing.T) (db *sql.DB, database, schema string) {
+	testutil.Integration(t)
+	database = os.Getenv("PALISADE_POSTGRES")
 	if database == "" && os.Getenv("CI") == "" {
 		t.Skip("needs the connection string of a PostgreSQL server in PALISADE_POSTGRES")
 	}
+	schema = "readme_" + strings.ToLower(rand.Text())
+	t.Setenv("PGOPTIONS", "-c search_path="+schema)
 	db, err := sql.Open("pgx", database)
 	require.NoError(t, err)
-	defer db.Close()
+	t.Cleanup(func() {
+		_, err := db.Exec("DROP SCHEMA IF EXISTS " + schema + " CASCADE")
+		assert.NoError(t, err)
+		assert.NoError(t, db.Close())
+	})
+	return db, database, schema
+}
+
+func TestReadme_SnippetWorksOnEmptyDatabase(t *testing.T) {
+	db, _, schema := openDatabase(t)
+	_, err := db.Exec("CREATE SCHEMA " + schema)
+	require.NoError(t, err)
+	t.Setenv("TMPDIR", t.TempDir())
+	readmeSnippet(t.Context(), db)
+	readmeSnippet(t.Context(), db) // a new cluster, whose token must pass the fence
+	require.NoError(t, db.QueryRow("SELECT * FROM report").Scan(new(time.Time)))
+}
+
+func TestGettingStarted_WritesAndStops(t *testing.T) {
+	db, database, schema := openDatabase(t)
 	self, err := os.Executable()
 	require.NoError(t, err)
-	schema := "readme_" + strings.ToLower(rand.Text())
 
 	var out testutil.Buffer
 	cmd := exec.CommandContext(t.Context(), self, "run-main")
-	cmd.Env = []string{"DATABASE_URL=" + database, "PGOPTIONS=-c search_path=" + schema, "PALISADE_DIR=" + t.TempDir(), "PALISADE_SIZE=1"}
+	cmd.Env = []string{"DATABASE_URL=" + database, "PGOPTIONS=-c search_path=" + schema, "TMPDIR=" + t.TempDir(), "PALISADE_DEVELOPMENT=true"}
 	cmd.Stderr = &out
 	require.NoError(t, cmd.Start())
 	awaitLog := func(text string) {
@@ -67,6 +89,4 @@ func TestGettingStarted_WritesAndStops(t *testing.T) {
 	var fenced string
 	require.NoError(t, db.QueryRow("SELECT resource FROM "+schema+".palisade_fence").Scan(&fenced))
 	require.Equal(t, "entries", fenced)
-	_, err = db.Exec("DROP SCHEMA " + schema + " CASCADE")
-	require.NoError(t, err)
 }
