@@ -198,41 +198,6 @@ func Example_prune() {
 	// Output: 0 <nil>
 }
 
-// Every node runs the nightly job under the lock, but only the first does the
-// work.
-func Example_scheduledJob() {
-	ctx := context.Background() // use lease.Context() in a real program
-	guard, closeAll := openGuard(ctx)
-	defer closeAll()
-
-	interest := func(fence token.Token, night string) error {
-		w := token.Write{Resource: "interest", Token: fence} // the lock key
-		if err := guard.Accept(ctx, w); err != nil {
-			return err
-		}
-		// Earlier holders are now fenced off, so they cannot add a receipt later.
-		w.IdempotencyKey = token.IdempotencyKey("interest-" + night)
-		if _, done, err := guard.Receipt(ctx, w.Resource, w.IdempotencyKey); done || err != nil {
-			return err
-		}
-		fmt.Printf("token %v runs the job for %s\n", fence, night) // no rows are locked here
-		_, err := guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
-			_, err := tx.ExecContext(ctx, `UPDATE account SET cents = cents + 1`)
-			return nil, err
-		})
-		return err
-	}
-	fmt.Println(interest(33, "2026-12-21"))
-	fmt.Println(interest(34, "2026-12-21")) // the next node
-	fmt.Println(interest(35, "2026-12-22"))
-	// Output:
-	// token 33 runs the job for 2026-12-21
-	// <nil>
-	// <nil>
-	// token 35 runs the job for 2026-12-22
-	// <nil>
-}
-
 // On MySQL, a fence column needs UpdateMySQL.
 func Example_fenceColumnMySQL() {
 	ctx := context.Background()

@@ -7,6 +7,7 @@ replace github.com/palisade-go/palisade => ../../..
 replace github.com/palisade-go/palisade/token/sqlfence/pgxfence => ../pgxfence
 
 require (
+	entgo.io/ent v0.14.6
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/jackc/pgx/v5 v5.12.0
 	github.com/mattn/go-sqlite3 v1.14.53
