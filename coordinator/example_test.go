@@ -67,8 +67,8 @@ func Example() {
 func ExampleConnect() {
 	ctx := context.Background()
 	c, err := coordinator.Connect(ctx, coordinator.ClientConfig{
-		Cluster: "billing",
-		Seeds:   []string{"billing-members.internal:7400"},
+		Cluster: "ledger",
+		Seeds:   []string{"ledger-members.internal:7400"},
 		TLS:     transport.TLS{CAFile: "ca.pem", CertFile: "client-worker.pem", KeyFile: "client-worker.key"},
 		Logger:  slog.Default(),
 	})

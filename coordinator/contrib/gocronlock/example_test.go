@@ -39,7 +39,7 @@ func ExampleLocker() {
 	c, cleanup := open()
 	defer cleanup()
 
-	locker, err := gocronlock.NewLocker(c, "billing/cron/", time.Hour)
+	locker, err := gocronlock.NewLocker(c, "ledger/cron/", time.Hour)
 	check(err)
 	s, err := gocron.NewScheduler(gocron.WithDistributedLocker(locker))
 	check(err)
@@ -77,7 +77,7 @@ func ExampleElector() {
 	defer cleanup()
 	ctx := context.Background()
 
-	elector, err := gocronlock.NewElector(ctx, c, "billing/scheduler")
+	elector, err := gocronlock.NewElector(ctx, c, "ledger/scheduler")
 	check(err)
 	s, err := gocron.NewScheduler(gocron.WithDistributedElector(elector))
 	check(err)

@@ -47,7 +47,7 @@ type Locker struct {
 var _ gocron.Locker = (*Locker)(nil)
 
 // NewLocker returns a Locker that locks the key prefix + job name. It does no I/O. The prefix,
-// such as "billing/cron/", keeps the jobs of different applications apart.
+// such as "ledger/cron/", keeps the jobs of different applications apart.
 //
 // interval is the shortest time between two ticks of any job that uses the Locker. It has no
 // default, because gocron does not tell a locker the schedule. Each run keeps its key locked for

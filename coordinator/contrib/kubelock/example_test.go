@@ -15,7 +15,7 @@ import (
 )
 
 func Example() {
-	const podName = "billing-0"
+	const podName = "ledger-0"
 	dir, err := os.MkdirTemp("", "palisade")
 	if err != nil {
 		log.Fatal(err)
@@ -32,7 +32,7 @@ func Example() {
 		stop()
 	}
 
-	lock, err := kubelock.New(ctx, c, "billing/controller", podName, 15*time.Second) // the LeaseDuration
+	lock, err := kubelock.New(ctx, c, "ledger/controller", podName, 15*time.Second) // the LeaseDuration
 	if err != nil {
 		log.Fatal(err)
 	}
