@@ -400,7 +400,7 @@ func Example_cluster() {
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer cancel()
 	c, err := member.Open(ctx, member.Config{
-		Dir: "/var/lib/billing/locks", Cluster: "billing",
+		Dir: "/var/lib/ledger/locks", Cluster: "ledger",
 		Storage: member.Persistent,
 		Seeds:   []string{"app-1.internal:7400", "app-2.internal:7400", "app-3.internal:7400"},
 		TLS:     transport.TLS{CAFile: "ca.pem", CertFile: "member.pem", KeyFile: "member.key"},
@@ -794,7 +794,7 @@ func ExampleConfig_dnsCertificates() {
 	cfg.TLS = transport.TLS{
 		CAFile: "ca.crt", CertFile: "tls.crt", KeyFile: "tls.key", // tls.crt includes any intermediates
 		Mapper: transport.DNSMapper(transport.NameRules{
-			Members: []string{"billing-{name}.billing.prod.svc"},
+			Members: []string{"ledger-{name}.ledger.prod.svc"},
 			Clients: []string{"{name}.apps.example.com"},
 			Admins:  []string{"alice=laptop-12.example.com"},
 		}),
@@ -809,7 +809,7 @@ func ExampleConfig_spiffe() {
 	var fetchPEM func(context.Context) (ca, cert, key []byte, err error) // for example, from the Workload API
 	cfg.TLS = transport.TLS{
 		Mapper: transport.SPIFFEMapper(transport.NameRules{
-			Members: []string{"spiffe://example.org/billing/node/{name}"},
+			Members: []string{"spiffe://example.org/ledger/node/{name}"},
 			Clients: []string{"spiffe://example.org/ns/prod/sa/{name}"},
 		}),
 		Source: transport.SourceFunc(func(ctx context.Context) (transport.Credentials, error) {

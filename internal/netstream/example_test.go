@@ -22,7 +22,7 @@ func Example() {
 		return endpoint
 	}
 
-	member := open(transport.Identity{Cluster: "billing", Node: 1})
+	member := open(transport.Identity{Cluster: "ledger", Node: 1})
 	defer member.Close()
 	address, err := member.Listen(ctx, "127.0.0.1:0")
 	if err != nil {
@@ -40,7 +40,7 @@ func Example() {
 		_ = stream.Send([]byte("hello, " + r.Peer.Client))
 	})
 
-	client := open(transport.Identity{Cluster: "billing", Client: "worker"})
+	client := open(transport.Identity{Cluster: "ledger", Client: "worker"})
 	defer client.Close()
 	stream, reply, err := client.Dial(ctx, address.String(), "greeting", nil)
 	if err != nil {

@@ -31,7 +31,7 @@ Give each process ca.pem and the .pem and .key files of its role. All members,
 including later ones, use member.pem and member.key. Keep ca.key private: it can
 issue a certificate for any role.`,
 		Example: `  # Set up a new cluster.
-  palisadectl certs --cluster billing --member --clients worker --admins alice
+  palisadectl certs --cluster ledger --member --clients worker --admins alice
 
   # Add a certificate. The cluster name is read from the CA.
   palisadectl certs --clients reports
