@@ -23,6 +23,7 @@ type clusterView struct {
 	Reason         string                `json:"reason,omitzero"`
 	Effect         string                `json:"effect,omitzero"`
 	NextStep       string                `json:"next_step,omitzero"`
+	LastResort     string                `json:"last_resort,omitzero"`
 	Stale          bool                  `json:"stale"`
 	Version        uint64                `json:"version"`
 	Replicas       int                   `json:"replicas"`
@@ -78,7 +79,7 @@ func newClusterView(info admin.Cluster) clusterView {
 	d := diagnose(info)
 	v := clusterView{
 		Name: info.Name, ID: info.ID, Generation: info.Generation, Health: string(d.Health), Reason: d.Reason, Stale: info.Stale,
-		Effect: d.Effect, NextStep: d.NextStep,
+		Effect: d.Effect, NextStep: d.NextStep, LastResort: d.LastResort,
 		Version: info.Version, Replicas: info.Replicas, MaxTTL: info.MaxTTL.Seconds(), MachineVersion: info.MachineVersion,
 		Size: info.Size, Spares: []memberView{},
 		Pending: []stepView{}, Warnings: append([]string{}, info.Warnings...), AutoRepair: newAutoRepairView(info.AutoRepair),
