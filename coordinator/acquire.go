@@ -573,11 +573,13 @@ const (
 // whose key is never released would otherwise hang without a message.
 func (cl *call) logLongWait() {
 	g := cl.group
-	// In an outage, the last known holder may not be the reason for the wait.
-	if g.view.err() != nil || g.failing() || !g.c.longWaitLogs.Allow() {
+	if g.view.err() != nil || !g.c.longWaitLogs.Allow() {
 		return
 	}
 	_, cause := cl.blockers()
+	if g.failing() { // the key may have been released since
+		cause = fmt.Sprintf("no response from group %d; last known: %s", g.id, cause)
+	}
 	waited := time.Since(cl.began).Round(time.Second)
 	g.c.logger.Warn("still waiting for a key", "key", formatKeys(cl.owner.keys), "waited", waited, "cause", cause)
 }

@@ -29,12 +29,14 @@ import (
 // first compares the clock with its validity and records a loss under mu. An
 // expired lease therefore never appears held, even if no timer has fired.
 type leaseState struct {
-	c      *Coordinator
-	view   *clusterView
-	keys   []string // sorted
-	ttl    time.Duration
-	modes  *acquireOptions // nil if all keys are exclusive, to save memory
-	values context.Context // the caller's context, used only for its values
+	c    *Coordinator
+	view *clusterView
+	keys []string // sorted
+	ttl  time.Duration
+	// requestedTTL differs from ttl only in development; see Coordinator.leaseTTL.
+	requestedTTL time.Duration
+	modes        *acquireOptions // nil if all keys are exclusive, to save memory
+	values       context.Context // the caller's context, used only for its values
 
 	mu        sync.Mutex
 	done      signal        // the lease has ended
@@ -83,15 +85,16 @@ func (p *groupLease) deadline() (clock.Instant, LossReason) {
 
 func (c *Coordinator) newLeaseState(r *request) *leaseState {
 	s := &leaseState{
-		c:      c,
-		view:   r.view,
-		keys:   r.keys,
-		ttl:    c.leaseTTL(r),
-		values: r.values,
-		events: c.newEventState(r),
-		since:  r.began,
-		phase:  phaseAcquiring,
-		hasID:  r.hasID,
+		c:            c,
+		view:         r.view,
+		keys:         r.keys,
+		ttl:          c.leaseTTL(r),
+		requestedTTL: r.ttl,
+		values:       r.values,
+		events:       c.newEventState(r),
+		since:        r.began,
+		phase:        phaseAcquiring,
+		hasID:        r.hasID,
 	}
 	if r.shared || r.hasPermits || len(r.sharedKeys) > 0 {
 		s.modes = &r.acquireOptions
@@ -414,7 +417,7 @@ func (s *leaseState) ensureRemaining(ctx context.Context, d time.Duration) error
 	if err := s.checkCall(ctx, op); err != nil {
 		return err
 	}
-	if limit := keepalive.Validity(s.ttl); d >= limit {
+	if limit := keepalive.Validity(s.requestedTTL); d >= limit {
 		return s.error(op, OutcomeNotApplied, fmt.Errorf("%w: duration is %v: must be less than %v (90%% of the TTL)", ErrInvalid, d, limit))
 	}
 	began := time.Now()
@@ -731,7 +734,7 @@ func (s *leaseState) drain(ctx context.Context) error {
 	}
 	s.mu.Lock()
 	end := s.endErr
-	deadline := s.since.Add(s.ttl)
+	deadline := s.since.Add(s.requestedTTL)
 	s.mu.Unlock()
 	switch {
 	case end == nil:

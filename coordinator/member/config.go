@@ -72,7 +72,8 @@ type Config struct {
 	// writes. Every lease has a TTL of about 24 hours, and so outlasts a breakpoint. A TTL that
 	// production would reject is still an error.
 	//
-	// Open logs a warning. It fails if Dir, Storage, Seeds, a certificate or a Size above 1 is set.
+	// Open logs a warning. It fails if Dir, Storage, Seeds, TLS, an address or a Size above 1 is
+	// set.
 	Development bool
 
 	// Dir is the data directory, which should be on a local disk. Open creates it if necessary and
@@ -356,14 +357,15 @@ func (c Config) validate() []error {
 
 // check is like validate, but adds the problems to a Checker.
 func (c Config) check(check *setting.Checker) {
-	if c.Development {
-		c.checkDevelopment(check)
-	} else if c.Dir == "" {
+	if c.Dir == "" && !c.Development {
 		check.Addf("%v is missing: set it to a directory on a local disk, or on your own machine set only %v to true", setting.Dir, setting.Development)
 	}
-	if c.hasSeeds() {
+	switch {
+	case c.Development:
+		c.checkDevelopment(check)
+	case c.hasSeeds():
 		c.checkNetwork(check)
-	} else {
+	default:
 		c.checkNoNetwork(check)
 	}
 	c.checkBootstrap(check)

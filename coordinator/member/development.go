@@ -19,14 +19,29 @@ const developmentDirPrefix = "palisade-development-"
 func (c Config) checkDevelopment(check *setting.Checker) {
 	rejectIf := func(isSet bool, s setting.Setting) {
 		if isSet {
-			check.Addf("%v and %v are both set: unset the first in production, or the second for development", setting.Development, s)
+			rejectInDevelopment(check, s)
 		}
 	}
 	rejectIf(c.Dir != "", setting.Dir)
 	rejectIf(c.Storage != "", setting.Storage)
 	rejectIf(c.hasSeeds(), setting.MemberSeeds)
 	rejectIf(c.Size != 1, setting.Size)
-	rejectIf(c.TLS != transport.TLS{} && c.TLS != transport.Insecure, setting.Cert)
+	rejectIf(c.TLS != transport.TLS{}, setting.Setting{Field: "TLS"})
+	rejectIf(c.Listen != "" && !c.hasSeeds(), setting.Listen)
+	rejectIf(c.Advertise != "", setting.Advertise)
+}
+
+// checkDevelopmentEnv rejects the variables that ConfigFromEnv does not read in development.
+func checkDevelopmentEnv(env *setting.Env) {
+	for _, s := range append([]setting.Setting{setting.MemberSeeds, setting.Seeds}, setting.Certificates...) {
+		if env.IsSet(s) {
+			rejectInDevelopment(&env.Checker, s)
+		}
+	}
+}
+
+func rejectInDevelopment(check *setting.Checker, s setting.Setting) {
+	check.Addf("%v and %v are both set: unset the first in production, or the second for development", setting.Development, s)
 }
 
 // newDevelopmentDir creates a temporary data directory, and deletes those that are no longer in

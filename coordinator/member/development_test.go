@@ -32,6 +32,7 @@ func TestDevelopment_StartsEmptyWithLongTTL(t *testing.T) {
 	first, abandoned := start(1)
 	_, err := first.Acquire(t.Context(), "other", coordinator.WithTTL(2*DefaultMaxTTL))
 	require.ErrorIs(t, err, coordinator.ErrInvalid, "production would reject this TTL")
+	require.ErrorIs(t, abandoned.EnsureRemaining(t.Context(), time.Minute), coordinator.ErrInvalid, "it exceeds the requested TTL")
 	require.NoError(t, first.Close())
 	require.Contains(t, log.String(), "development mode")
 

@@ -107,6 +107,10 @@ func readDir(env *setting.Env) string {
 
 // readNetwork sets Seeds and TLS.
 func (c *Config) readNetwork(env *setting.Env) {
+	if c.Development {
+		checkDevelopmentEnv(env)
+		return
+	}
 	if !env.IsSet(setting.MemberSeeds) {
 		c.checkSingleNode(env)
 		return
@@ -122,7 +126,7 @@ func (c *Config) readNetwork(env *setting.Env) {
 }
 
 // checkSingleNode checks an environment that has no seeds. Suppose that a container image sets
-// PALISADE_SIZE=1 for development, and is deployed three times with a misspelled PALISADE_SEEDS.
+// PALISADE_SIZE=1 as a default, and is deployed three times with a misspelled PALISADE_SEEDS.
 // All three would grant the same key. So the variables that only make sense with seeds are errors
 // here.
 func (c *Config) checkSingleNode(env *setting.Env) {

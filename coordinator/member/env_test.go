@@ -206,9 +206,11 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 		"DEVELOPMENT=true": {
 			"DIR=d":             "$DEVELOPMENT and $DIR",
 			"STORAGE=ephemeral": "$DEVELOPMENT and $STORAGE",
-			"SIZE=3":            "$DEVELOPMENT and $SIZE|$SEEDS is missing",
-			"ENDPOINTS=a:1":     "$SEEDS is missing.* $ENDPOINTS",
-			memberEnv:           "$DEVELOPMENT and $DIR|and $STORAGE|and $SEEDS|and $CERT",
+			"SIZE=3":            "$DEVELOPMENT and $SIZE",
+			"SEEDS=a:1":         "$DEVELOPMENT and $SEEDS",
+			"LISTEN=:1":         "$DEVELOPMENT and $LISTEN",
+			"ENDPOINTS=a:1":     "$DEVELOPMENT and $ENDPOINTS",
+			memberEnv:           "$DEVELOPMENT and $DIR|and $STORAGE|and $SEEDS|and $CACERT|and $CERT|and $KEY",
 		},
 		"SIZE=1": {
 			"":                    "$DIR is missing",

@@ -57,10 +57,10 @@ func checkRole(env *setting.Env) {
 
 	switch {
 	case development && hasEndpoints:
-		env.Addf("%v and %v are both set: unset the first to run a client, or the second to run alone", setting.Development, setting.Seeds)
+		rejectInDevelopment(&env.Checker, setting.Seeds)
 	case !development && !hasDir && !hasEndpoints && len(memberOnly) == 0:
-		env.Addf("neither %v nor %v is set: set the first to a data directory to run a member, or the second to the members' addresses to run a client",
-			setting.Dir, setting.Seeds)
+		env.Addf("neither %v nor %v is set: set the first to a data directory to run a member, or the second to the members' addresses to run a client; "+
+			"on your own machine, set only %v to true", setting.Dir, setting.Seeds, setting.Development)
 	case !hasDir && hasEndpoints && len(memberOnly) > 0:
 		// A member that started as a client would become ready through the others, and hide that
 		// the cluster has one voter fewer.

@@ -69,7 +69,7 @@ func New(ctx context.Context, cfg Config) (*Endpoint, error) {
 	if e.network == nil {
 		e.network = tcpNetwork{}
 	}
-	if cfg.TLS != transport.Insecure {
+	if cfg.TLS != insecure {
 		var err error
 		e.credentials, err = loadCredentials(ctx, cfg.TLS, e.self, e.logger)
 		if err != nil {

@@ -40,7 +40,7 @@ func checkCertified(id transport.Identity) error {
 	if id.Node != 0 {
 		return errors.New("a certificate has no node ID: set Member instead of Node")
 	}
-	id.Cluster = "any"
+	id.Cluster = "any" // URI validates every field, so give it a name that passes
 	_, err := id.URI()
 	return err
 }

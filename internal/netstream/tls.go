@@ -10,6 +10,10 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
+// insecure is a copy, because a program can assign to transport.Insecure. If it stored its real
+// settings there, a comparison with that variable would turn TLS off.
+var insecure = transport.Insecure
+
 // builtinMapper is the type of the results of DNSMapper and SPIFFEMapper.
 var builtinMapper = reflect.TypeOf(transport.DNSMapper(transport.NameRules{}))
 
@@ -51,7 +55,7 @@ func certificateError(t transport.TLS, err error) error {
 // CheckMemberTLS validates t, reads its files and verifies that the certificate is for a
 // member of the given cluster. It does not call Source. [New] performs the same checks.
 func CheckMemberTLS(t transport.TLS, cluster string) error {
-	if err := t.Validate(); err != nil || t == transport.Insecure || t.Source != nil {
+	if err := t.Validate(); err != nil || t == insecure || t.Source != nil {
 		return err
 	}
 	_, err := loadCredentials(context.Background(), t, transport.Identity{Cluster: cluster, Member: true}, nil)
@@ -64,7 +68,7 @@ func CheckMemberTLS(t transport.TLS, cluster string) error {
 // the calls of Source and Mapper. The error wraps [transport.ErrInvalid] if the credentials are
 // unusable or the certificate is for a member or another cluster.
 func ClientIdentity(ctx context.Context, t transport.TLS, cluster string) (transport.Identity, error) {
-	if t == transport.Insecure {
+	if t == insecure {
 		return transport.Identity{}, nil
 	}
 	r := newReloader(t, transport.Identity{}, nil)

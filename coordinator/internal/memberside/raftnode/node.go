@@ -71,7 +71,7 @@ func Open(cfg Config) (*Node, error) {
 	}
 	if cfg.dragonboat != auditedDragonboat {
 		cfg.Logger.Warn("this version of Dragonboat has not been audited, so the Raft log is written directly, which is slower on slow disks",
-			"version", cfg.dragonboat, "fix", "go get "+dragonboatPath+"@"+auditedDragonboat)
+			"version", cfg.dragonboat, "fix", "remove any replace directive for it, and run go get "+dragonboatPath+"@"+auditedDragonboat)
 	}
 	cfg.workers = engineWorkers(runtime.GOMAXPROCS(0), len(cfg.Catalog.Groups))
 	cfg.failure = newFailure()
