@@ -65,10 +65,11 @@ func (c Cluster) Diagnose() Diagnosis {
 	}
 	if reason := c.replicaProblem(); reason != "" {
 		return Diagnosis{
-			Health:   Degraded,
-			Reason:   reason,
-			Effect:   c.describeTolerance(),
-			NextStep: "stop no other member; if this lasts, repair or restart the affected one, or make sure that a spare runs, which then replaces it",
+			Health: Degraded,
+			Reason: reason,
+			Effect: c.describeTolerance(),
+			NextStep: "stop no other member; if this lasts, repair or restart the affected member; " +
+				"if that member stays down, start another process to replace it",
 		}
 	}
 	if len(c.Warnings) > 0 {

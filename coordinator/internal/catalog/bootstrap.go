@@ -148,7 +148,7 @@ func (r Round) checkBootstrap() error {
 		return fmt.Errorf("%w: %s", ErrIncomplete, r.describeSilent(silent))
 	}
 	if a, found := find(r.Answers, Answer.mustRetire); found {
-		return fmt.Errorf("%s has been part of a cluster, and has not left it", a.label())
+		return fmt.Errorf("%s has not left its previous cluster yet", a.label())
 	}
 	return r.checkParticipants()
 }

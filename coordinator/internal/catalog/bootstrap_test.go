@@ -31,12 +31,12 @@ func TestPropose_ChoosesMembers(t *testing.T) {
 
 func TestPropose_Refuses(t *testing.T) {
 	for want, change := range map[string]func(*Answer){
-		"waiting for node 1":         func(a *Answer) { a.Node = 1 },
-		"has been part of a cluster": func(a *Answer) { a.Catalog = clusterOf(t, 4, 5, 6) },
-		"has not left it":            func(a *Answer) { a.Rejoin = true },
-		"no answer from other:1":     func(a *Answer) { a.Lookup.Addresses = []string{"other:1"} },
-		"Size is 3 and 5":            func(a *Answer) { a.Config.Size = 5 },
-		"lead to 2 of the 3":         func(a *Answer) { a.Report.Stopping = true },
+		"waiting for node 1":     func(a *Answer) { a.Node = 1 },
+		"its previous cluster":   func(a *Answer) { a.Catalog = clusterOf(t, 4, 5, 6) },
+		"has not left":           func(a *Answer) { a.Rejoin = true },
+		"no answer from other:1": func(a *Answer) { a.Lookup.Addresses = []string{"other:1"} },
+		"Size is 3 and 5":        func(a *Answer) { a.Config.Size = 5 },
+		"lead to 2 of the 3":     func(a *Answer) { a.Report.Stopping = true },
 	} {
 		r := roundOf(nil, 2, 3, 4)
 		change(&r.Answers[2])

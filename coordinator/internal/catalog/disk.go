@@ -10,14 +10,18 @@ const (
 	DiskLow    DiskLevel = 2 // the node votes, but avoids leadership and refuses new requests
 )
 
+const diskRemedy = "enlarge the disk, or delete files other than Palisade's"
+
 // diskWarnings names the members that are low on disk space or close to it.
 func (c *Catalog) diskWarnings(reports Reports) (warnings []string) {
 	for _, m := range c.Members {
 		switch reports[m.ID].Disk {
 		case DiskScarce:
-			warnings = append(warnings, c.Label(m.ID)+" is running out of disk space: about 1 GiB or less is free, and it refuses new requests below 256 MiB")
+			warnings = append(warnings, c.Label(m.ID)+" is running out of disk space: about 1 GiB or less is free, "+
+				"and the member refuses new requests below 256 MiB; "+diskRemedy)
 		case DiskLow:
-			warnings = append(warnings, c.Label(m.ID)+" is in low-disk mode: it still votes, but refuses new requests until 320 MiB is free")
+			warnings = append(warnings, c.Label(m.ID)+" is in low-disk mode: it still votes, "+
+				"but refuses new requests until 320 MiB is free; "+diskRemedy)
 		}
 	}
 	return warnings

@@ -445,7 +445,7 @@ func (g *Gate) observeCluster(id catalog.ClusterID, address string) {
 	}
 	g.found.otherLogged = time.Now()
 	g.found.otherCluster = fmt.Sprintf("another cluster of this name, %v, runs at %s, so a key can have two holders: "+
-		"if this lasts, make the seeds of both list all processes, or stop one of them", id, address)
+		"if this lasts, make the seeds of both clusters list all processes, or stop one cluster", id, address)
 	g.cfg.Logger.Warn("found another cluster of this name", "cause", g.found.otherCluster)
 }
 
