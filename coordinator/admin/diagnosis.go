@@ -69,7 +69,7 @@ func (c Cluster) Diagnose() Diagnosis {
 			Reason: reason,
 			Effect: c.describeTolerance(),
 			NextStep: "stop no other member; if this lasts, repair or restart the affected member; " +
-				"if that member stays down, start another process to replace it",
+				"if that member stays down, start another process to replace it; see docs/runbooks.md",
 		}
 	}
 	if len(c.Warnings) > 0 {
