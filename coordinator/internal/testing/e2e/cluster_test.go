@@ -232,7 +232,7 @@ func (c *cluster) stop(method string, ids ...nodeID) {
 func (c *cluster) startAdmin() {
 	c.t.Helper()
 	c.admin = startProcess(c.t, filepath.Join(c.dir, "admin.log"), c.register, c.startCmd)
-	c.admin.call("Open", NodeConfig{Client: true, Seeds: slices.Collect(maps.Values(c.addrs)), TLS: c.adminTLS}, nil)
+	c.admin.call("Open", NodeConfig{Client: true, Seeds: slices.Collect(maps.Values(c.addrs)), TLS: c.adminTLS, TTL: c.config.TTL}, nil)
 }
 
 // newNode adds an unused ID to c.ids, without starting the node.

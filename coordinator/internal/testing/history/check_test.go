@@ -170,6 +170,12 @@ func TestCheck_LockFeatures(t *testing.T) {
 	semaphore := func() records {
 		return join(held(1, 9, 1, permits(1, 3)), held(2, 3, 2, permits(3, 4)), held(4, 5, 3, permits(2, 3)), held(10, 11, 4, permits(5, 5)))
 	}
+	behindWaiter := func() records {
+		h := join(held(1, 9, 1, permits(1, 3)), held(10, 11, 2, permits(4, 4)), records{locked(4, 5, "k")})
+		h[2].Call = 2
+		h[4].Access = []coordinator.Access{permits(3, 8)}
+		return h
+	}
 	for name, row := range map[string]struct {
 		valid   records
 		corrupt func(records)
@@ -218,6 +224,12 @@ func TestCheck_LockFeatures(t *testing.T) {
 		"locked with free permits": {
 			with(append(semaphore(), locked(4, 5, "k")), func(h records) { h[8].Access = h[0].Access }),
 			func(h records) { h[8].Call, h[8].Return = 6, 7 }, "ErrLocked",
+		},
+		"locked behind a request that fits": {behindWaiter(), func(h records) { h[2].Access[0].Capacity = 5 }, "ErrLocked"},
+		"locked behind a try":               {behindWaiter(), func(h records) { h[2].Kind = history.Try }, "ErrLocked"},
+		"locked after the waiter's grant": {
+			with(behindWaiter(), func(h records) { h[1].Return, h[3].Call, h[3].Return = 20, 20, 20 }),
+			func(h records) { h[4].Call, h[4].Return = 12, 13 }, "ErrLocked",
 		},
 		"lost reader replaced by a writer": {
 			with(append(readers(), locked(5, 6, "k")), func(h records) { h[1].Call, h[1].Return = 1, never }),

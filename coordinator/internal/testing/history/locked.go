@@ -1,6 +1,7 @@
 package history
 
 import (
+	"math"
 	"slices"
 	"sort"
 	"time"
@@ -232,8 +233,15 @@ func (x leaseIndex) checkLocked() (errs []error) {
 
 // mayBlock reports whether the spans of a key explain why try found it locked. They do unless all
 // that overlap the try could have held the key together with it.
+//
+// Each request for a semaphore names its own capacity, so a try that fits can still be blocked:
+//
+//  1. A holds 1 permit. B asks for 4 permits of 4, and waits.
+//  2. The try asks for 3 permits of 8. That fits beside A and B, but it must not overtake B (G7).
 func (a answers) mayBlock(spans []span, try claim) bool {
 	var others keyState
+	permits := 0
+	waiterCapacity := math.MaxInt // the lowest among the requests that may still be queued
 	for _, s := range spans {
 		if s.Record == try.Record || s.Call > try.Return {
 			continue
@@ -246,6 +254,11 @@ func (a answers) mayBlock(spans []span, try claim) bool {
 			return true
 		}
 		others.holders = append(others.holders, holder{Access: s.mode})
+		permits += s.mode.Permits
+		granted := s.Outcome == OK && s.Return < try.Call
+		if s.Kind == Acquire && !granted {
+			waiterCapacity = min(waiterCapacity, s.mode.Capacity)
+		}
 	}
-	return !others.allows(try.mode)
+	return !others.allows(try.mode) || permits > waiterCapacity
 }
