@@ -24,7 +24,7 @@ func readmeSnippet(ctx context.Context, db *sql.DB) {
 	check(err)
 	defer tx.Rollback()
 	check(sqlfence.Fence(ctx, tx, sqlfence.PostgreSQL, lease)) // rejects a stale holder
-	_, err = tx.ExecContext(ctx, `CREATE TABLE IF NOT EXISTS report AS SELECT now()`) // your write
+	_, err = tx.ExecContext(ctx, `CREATE TABLE IF NOT EXISTS report AS SELECT now()`)
 	check(err)
 	check(tx.Commit())
 }
