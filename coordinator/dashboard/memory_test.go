@@ -84,6 +84,7 @@ func TestDashboard_WithheldBodiesDoNotBlockPages(t *testing.T) {
 			require.NoError(t, err)
 			server := &http.Server{Handler: s.dashboard}
 			go func() { _ = server.Serve(listener) }()
+			defer time.Sleep(time.Second) // net/http sleeps before it closes a connection with an unread body
 			defer server.Close()
 			for range maxRunning {
 				conn, err := network.Host("client:1").Dial(t.Context(), "server:80")

@@ -37,11 +37,12 @@ func (c *cli) logf(format string, args ...any) {
 }
 
 // escape replaces unprintable characters, except newlines, with JSON escapes. Package
-// json leaves DEL, C1 controls and bidirectional overrides in its output.
+// json leaves DEL, C1 controls and bidirectional overrides in its output. Since Go 1.27, it also
+// leaves the replacement character for invalid UTF-8, which earlier versions escaped.
 func escape(s string) string {
 	var b strings.Builder
 	for _, r := range s {
-		if r == '\n' || strconv.IsPrint(r) {
+		if r == '\n' || strconv.IsPrint(r) && r != utf8.RuneError {
 			b.WriteRune(r)
 			continue
 		}
