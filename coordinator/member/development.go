@@ -27,7 +27,7 @@ func (c Config) checkDevelopment(check *setting.Checker) {
 	rejectIf(c.hasSeeds(), setting.MemberSeeds)
 	rejectIf(c.Size != 1, setting.Size)
 	rejectIf(c.TLS != transport.TLS{}, setting.Setting{Field: "TLS"})
-	rejectIf(c.Listen != "" && !c.hasSeeds(), setting.Listen)
+	rejectIf(c.Listen != "" && !c.hasSeeds(), setting.Listen) // with seeds, it has a default
 	rejectIf(c.Advertise != "", setting.Advertise)
 }
 
