@@ -34,7 +34,7 @@ jobs:
       fail-fast: false
       matrix:
         # The same list as nightly_steps in .ci/run.
-        step: [race, modules, portable, consumer, upgrade, newest_go, vulnerabilities, nightly_tests, nightly_e2e, sweeps, long_simulation, replay, torture, fence_torture, soak, containers, fuzz, lint_modules, "mutation:1/2", "mutation:2/2"]
+        step: [race, modules, portable, consumer, upgrade, newest_go, vulnerabilities, nightly_tests, nightly_e2e, sweeps, long_simulation, replay, torture, fence_torture, soak, containers, fuzz, lint_modules, mutation]
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6

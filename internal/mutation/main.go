@@ -8,7 +8,6 @@
 //	go run ./internal/mutation ./transport  # those of one package
 //	go run ./internal/mutation ./token/...  # those of a package and the ones below it
 //	go run ./internal/mutation quota ttl    # names that contain "quota" or "ttl"
-//	go run ./internal/mutation -shard 2/3   # the second of three disjoint parts
 //	go run ./internal/mutation -list
 //	go run ./internal/mutation -with './coordinator/internal/testing/clustersim -time 30s' retire
 //
@@ -64,7 +63,6 @@ import (
 var (
 	list     = flag.Bool("list", false, "list the mutants without running them")
 	with     = flag.String("with", "", "a test line that replaces each mutant's own")
-	shard    = flag.String("shard", "1/1", "run only part `i/n` of the mutants")
 	parallel = flag.Int("parallel", runtime.GOMAXPROCS(0), "how many mutants to test at once")
 	timeout  = flag.Duration("timeout", 5*time.Minute, "the time limit of one test line; it must exceed the tests' own limits")
 )
@@ -96,10 +94,6 @@ func run(filters []string) error {
 	mutants = slices.DeleteFunc(mutants, func(m mutant) bool {
 		return len(filters) > 0 && !slices.ContainsFunc(filters, m.matches)
 	})
-	mutants, err = selectShard(mutants, *shard)
-	if err != nil {
-		return err
-	}
 	if len(mutants) == 0 {
 		return errors.New("no matching mutants; run from the repository root and see -list")
 	}
@@ -115,26 +109,6 @@ func run(filters []string) error {
 		}
 	}
 	return testAll(mutants)
-}
-
-// selectShard returns part "i/n" of the mutants. Mutants with the same first test are in the same
-// part, so that only one part runs that test without a mutant.
-func selectShard(mutants []mutant, shard string) (selected []mutant, err error) {
-	var part, parts int
-	if _, err := fmt.Sscanf(shard+"\n", "%d/%d\n", &part, &parts); err != nil || part < 1 || part > parts {
-		return nil, fmt.Errorf("invalid -shard %q: want i/n, with i from 1 to n", shard)
-	}
-	partOf := map[string]int{}
-	for _, m := range mutants {
-		test := m.tests[0]
-		if partOf[test] == 0 {
-			partOf[test] = 1 + len(partOf)%parts
-		}
-		if partOf[test] == part {
-			selected = append(selected, m)
-		}
-	}
-	return selected, nil
 }
 
 // testAll prints the verdict of each mutant, and returns an error unless all are caught.

@@ -58,29 +58,6 @@ func TestMutant_Matches(t *testing.T) {
 	}
 }
 
-func TestSelectShard_PartitionsMutants(t *testing.T) {
-	const parts = 3
-	t.Chdir("../..")
-	mutants, err := load()
-	require.NoError(t, err)
-	selected := map[string]int{}
-	for part := 1; part <= parts; part++ {
-		shard, err := selectShard(mutants, fmt.Sprint(part, "/", parts))
-		require.NoError(t, err)
-		require.Less(t, len(shard), len(mutants)/2)
-		for _, m := range shard {
-			selected[m.name]++
-		}
-	}
-	for _, m := range mutants {
-		require.Equal(t, 1, selected[m.name], m.name)
-	}
-	for _, shard := range []string{"0/3", "4/3", "1/0", "1", "1/2/3"} {
-		_, err := selectShard(mutants, shard)
-		require.ErrorContains(t, err, "want i/n")
-	}
-}
-
 func TestRunner_Verdicts(t *testing.T) {
 	testutil.Integration(t)
 	t.Chdir(t.TempDir())
