@@ -61,6 +61,15 @@ func (g *Gate) AddApplicants(reports catalog.Reports, selected func(catalog.Node
 	return reports
 }
 
+// Untried returns the latest reports of the nodes that have a stream to this one, and to which no
+// dial from this node has ended. Those are the spares, and the members that were just added.
+func (g *Gate) Untried() catalog.Reports {
+	return g.AddApplicants(catalog.Reports{}, func(node catalog.NodeID) bool {
+		p := g.peers[node] // AddApplicants holds g.mu
+		return p == nil || p.state == peerUntried
+	})
+}
+
 // Connected returns the value for catalog.Report.Connected.
 func (g *Gate) Connected() (stores []catalog.StoreID) {
 	g.mu.RLock()

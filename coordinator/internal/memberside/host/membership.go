@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"sync/atomic"
 	"time"
 
@@ -109,7 +110,11 @@ func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (res
 			return result, err
 		}
 	}
-	reports := refresh(ctx, a.gate, a.cfg.ElectionTimeout, a.gate.Reports())
+	// Suppose that an operator removes a member, and a spare takes its place. This node dials the
+	// spare only then, and has no response for a moment. Without the report that the spare has sent
+	// before, the operator would read that the spare is unreachable and the change is blocked.
+	reports := a.gate.Untried()
+	maps.Copy(reports, refresh(ctx, a.gate, a.cfg.ElectionTimeout, a.gate.Reports()))
 	result.Status = a.status(a.catalogs.latest(), reports)
 	return result, ctx.Err()
 }

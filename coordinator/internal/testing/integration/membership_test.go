@@ -237,6 +237,27 @@ func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
 	})
 }
 
+func TestMembership_NewMemberIsNotCalledUnreachable(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const delay = harness.ElectionTimeout / 5 // makes the first dial last for several polls
+		c := harness.New(t, 3)
+		operator := c.Node(1).Coordinator()
+		c.Delay(1, c.AddNode().ID(), delay, delay)
+		waitCluster(t, operator, func(info admin.Cluster) bool { return len(info.Spares) == 1 })
+
+		require.NoError(t, admin.RemoveMember(harness.Context(t), operator, 3))
+		waitCluster(t, operator, func(info admin.Cluster) bool {
+			for _, p := range info.Pending {
+				require.Empty(t, p.Blocked)
+			}
+			return len(info.Pending) == 0
+		})
+		requireVoters(t, operator, 1, 2, 4)
+	})
+}
+
 func TestMembership_WipedTwiceBesideStalledLearner(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
