@@ -53,8 +53,8 @@ func (o obstacle) Error() string { return o.problem + ": " + o.remedy }
 
 // SilentRemedy says what to do about a listed address that does not answer. The machine must be
 // off first, because a process that is only cut off can go on granting locks when it is unlisted.
-const SilentRemedy = "start or reconnect the process at each silent address, or else make sure that its machine is off, " +
-	"and only then remove it from the seeds (in Kubernetes, `kubectl delete pod --force`)"
+const SilentRemedy = "start or reconnect the process at each silent address; if you cannot, make sure that its machine is off; " +
+	"only once it is off, remove the address from the seeds (in Kubernetes, `kubectl delete pod --force`)"
 
 // obstacle returns the first reason why the processes in r could not form a cluster once they have
 // retired. silent is r.Silent, or the part of it that the caller counts.

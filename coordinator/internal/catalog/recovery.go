@@ -454,7 +454,7 @@ func (d *Decider) diagnose(r Round, loss string) Diagnosis {
 		diagnosis.Effect = fmt.Sprintf("locks have stopped, and the recovery is blocked; once it can begin, it takes at most about %v", remaining)
 		diagnosis.NextStep = "someone must act, unless this passes within a minute: " + o.remedy
 		if o.remedy == SilentRemedy {
-			diagnosis.NextStep += ", or name it with `palisadectl recover --stopped`; a recovery also needs Size running processes"
+			diagnosis.NextStep += " or name it with `palisadectl recover --stopped`; a recovery also needs Size running processes"
 		}
 	default:
 		diagnosis.Effect = fmt.Sprintf("the cluster recovers by itself, and locks return in about %v", remaining)
