@@ -5,6 +5,7 @@ package hooks
 
 import (
 	"context"
+	"runtime"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
@@ -23,6 +24,9 @@ type Env struct {
 	// TokenClock returns the wall-clock time from which a member raises token counters; see
 	// clock.TokenAt. With a time before 2026, tokens start at 1.
 	TokenClock func() time.Time
+	// Yield replaces the call of runtime.Gosched with which a process measures its scheduling
+	// delay. It may block, but Close does not wait for it.
+	Yield func()
 	// Network replaces TCP and DNS.
 	Network netstream.Network
 	// Node, if not zero, replaces the random ID of a member that has no store yet.
@@ -145,6 +149,9 @@ func From(ctx context.Context) Env {
 	}
 	if env.TokenClock == nil {
 		env.TokenClock = time.Now
+	}
+	if env.Yield == nil {
+		env.Yield = runtime.Gosched
 	}
 	if env.ProtocolVersion == 0 {
 		env.ProtocolVersion = protocol.Version
