@@ -208,7 +208,7 @@ func (v *clusterView) readUsage(ctx context.Context) (usage protocol.Usage, err 
 
 	// A member that is down must not make the call fail, so it gets only a part of the caller's
 	// time.
-	timeout := protocol.ResponseTimeout(v.c.electionTimeout())
+	timeout := v.c.responseTimeout()
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(deadline)/2)
 	}

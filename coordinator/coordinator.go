@@ -134,6 +134,7 @@ func (c *Coordinator) start(host protocol.Host, seeds []string) error {
 		Secret:     wire.NewSecret(),
 		Endpoint:   c.endpoint,
 		Logger:     c.logger,
+		Scheduling: c.env.Scheduling,
 		Local:      host,
 		Seeds:      seeds,
 		TTL:        c.cfg.TTL,
@@ -162,9 +163,15 @@ func (c *Coordinator) electionTimeout() time.Duration {
 	return cmp.Or(cluster.ElectionTimeout, c.configuredElection, protocol.DefaultElectionTimeout)
 }
 
+// effectiveElectionTimeout is like electionTimeout, but longer while the process is starved; see
+// clock.SchedulingMonitor.
+func (c *Coordinator) effectiveElectionTimeout() time.Duration {
+	return c.env.Scheduling.ElectionTimeout(c.electionTimeout())
+}
+
 // responseTimeout bounds calls that never queue; see responseTimer.
 func (c *Coordinator) responseTimeout() time.Duration {
-	return protocol.ResponseTimeout(c.electionTimeout())
+	return protocol.ResponseTimeout(c.effectiveElectionTimeout())
 }
 
 func (c *Coordinator) newRef() session.Ref { return session.Ref(c.nextRef.Add(1)) }

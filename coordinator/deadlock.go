@@ -155,7 +155,7 @@ func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.
 		if id < 1 || id > statemachine.GroupID(len(groups)) {
 			return nil, nil
 		}
-		ctx, cancel := context.WithTimeout(ctx, deadlockReadElections*cl.group.c.electionTimeout())
+		ctx, cancel := context.WithTimeout(ctx, deadlockReadElections*cl.group.c.effectiveElectionTimeout())
 		defer cancel()
 		result, err := groups[id-1].route.Query(ctx, protocol.Query{Linearizable: true, WaitQueues: &protocol.WaitQueuesQuery{Requests: requests}})
 		return result.WaitQueues, err

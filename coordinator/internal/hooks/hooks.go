@@ -27,6 +27,8 @@ type Env struct {
 	// Yield replaces the call of runtime.Gosched with which a process measures its scheduling
 	// delay. It may block, but Close does not wait for it.
 	Yield func()
+	// Scheduling measures Yield for all parts of the process. From sets it.
+	Scheduling *clock.SchedulingMonitor
 	// Network replaces TCP and DNS.
 	Network netstream.Network
 	// Node, if not zero, replaces the random ID of a member that has no store yet.
@@ -153,6 +155,7 @@ func From(ctx context.Context) Env {
 	if env.Yield == nil {
 		env.Yield = runtime.Gosched
 	}
+	env.Scheduling = clock.NewSchedulingMonitor(env.Yield)
 	if env.ProtocolVersion == 0 {
 		env.ProtocolVersion = protocol.Version
 	}

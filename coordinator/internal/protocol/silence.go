@@ -16,8 +16,9 @@ import "time"
 //  2. The limit grows with the round-trip time, and with recent delays. A false alarm thus raises
 //     the limit, up to the election timeout. The effect of a delay fades with time.
 //  3. If this process itself runs late, the limit starts anew. Suppose that it is paused. When it
-//     resumes, the limit has passed, and the data is in a socket that it has not read yet. A
-//     process that is short of CPU time is in the same position.
+//     resumes, the limit has passed, and the data is in a socket that it has not read yet.
+//  4. Between members, the limit also grows with the scheduling delay. In a starved process, a
+//     timer can be punctual while the goroutine that reads the socket waits for a CPU.
 //
 // The result only decides when to try something else. Safety never depends on it.
 
@@ -88,6 +89,8 @@ type PeerSilence struct {
 	interval time.Duration
 	maxLate  time.Duration
 
+	starvedLimit time.Duration // see SetSchedulingDelay
+
 	since  time.Time // start of the limit
 	silent time.Time // see SilentSince
 }
@@ -121,6 +124,17 @@ func (p *PeerSilence) Heard(arrived time.Time) {
 // Restart starts the limit anew. The time since data last arrived does not count as a delay.
 func (p *PeerSilence) Restart(now time.Time) { p.since = now }
 
+// SetSchedulingDelay makes the limit at least delayFactor times the delay; see rule 4.
+//
+// That also withdraws an earlier finding. When a load begins, the limit can pass before the first
+// measurement of the delay has grown.
+func (p *PeerSilence) SetSchedulingDelay(now time.Time, delay time.Duration) {
+	p.starvedLimit = delayFactor * delay
+	if now.Sub(p.since) < p.starvedLimit {
+		p.silent = time.Time{}
+	}
+}
+
 // Check reports whether the peer has just become silent. Unless the peer is silent or too distant,
 // it also returns when to check again. late is the time since this check was due.
 func (p *PeerSilence) Check(now time.Time, late, roundTrip time.Duration) (deadline time.Time, becameSilent bool) {
@@ -133,7 +147,7 @@ func (p *PeerSilence) Check(now time.Time, late, roundTrip time.Duration) (deadl
 	if roundTrip > p.limit.max*maxRoundTripPercent/100 {
 		return time.Time{}, false
 	}
-	deadline = p.since.Add(p.limit.get(now, roundTrip))
+	deadline = p.since.Add(max(p.limit.get(now, roundTrip), p.starvedLimit))
 	if now.Before(deadline) {
 		return deadline, false
 	}

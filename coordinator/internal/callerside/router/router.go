@@ -53,6 +53,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -67,6 +68,8 @@ type Config struct {
 	Secret   wire.Secret
 	Endpoint *netstream.Endpoint // nil on a member without a network, which has nobody to dial
 	Logger   *slog.Logger
+	// Scheduling extends the timeouts while the process is starved. It may be nil.
+	Scheduling *clock.SchedulingMonitor
 
 	// Local is the member's own host. It is nil on a client. The caller starts and closes it.
 	Local protocol.Host

@@ -106,6 +106,12 @@ type Config struct {
 	WrapRejection func(*netstream.RejectedError) error
 }
 
+// effectiveElectionTimeout is ElectionTimeout, or more while the members are starved; see
+// clock.SchedulingMonitor.
+func (c *Config) effectiveElectionTimeout() time.Duration {
+	return c.Env.Scheduling.ElectionTimeout(c.ElectionTimeout)
+}
+
 // FileSystems is the type of hooks.Env.FileSystems. A nil field selects the operating system's
 // file system. As in production, an operation that fails for lack of disk space or file
 // descriptors is repeated; see raftdir.ShortageWaiter.
@@ -387,7 +393,7 @@ func (h *Host) WaitHandover(ctx context.Context) error {
 		changed := in.loops.changed.Next()
 		if in.id.State().Catalog.IsSpare(h.cfg.Node) { // members do not announce their changes to a spare
 			in.publisher.publish()
-			refresh(ctx, in.gate, h.cfg.ElectionTimeout, in.gate.Reports())
+			refresh(ctx, in.gate, h.cfg.effectiveElectionTimeout(), in.gate.Reports())
 		}
 		c := in.id.State().Catalog
 		// Count every node that has a stream to this one, and not only the spares. Otherwise:

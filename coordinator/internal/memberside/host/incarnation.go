@@ -226,6 +226,7 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		CheckDir:        in.id.CheckPresent,
 		BeforeEntry:     cfg.Env.BeforeEntry,
 		Clock:           cfg.Env.Clock,
+		Scheduling:      cfg.Env.Scheduling,
 		SnapshotEntries: cfg.Env.SnapshotEntries,
 		Gauge:           cfg.Env.Gauge,
 		OnApply:         cfg.Env.OnApply,

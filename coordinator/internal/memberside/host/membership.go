@@ -114,7 +114,7 @@ func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (res
 	// spare only then, and has no response for a moment. Without the report that the spare has sent
 	// before, the operator would read that the spare is unreachable and the change is blocked.
 	reports := a.gate.Untried()
-	maps.Copy(reports, refresh(ctx, a.gate, a.cfg.ElectionTimeout, a.gate.Reports()))
+	maps.Copy(reports, refresh(ctx, a.gate, a.cfg.effectiveElectionTimeout(), a.gate.Reports()))
 	result.Status = a.status(a.catalogs.latest(), reports)
 	return result, ctx.Err()
 }
@@ -203,7 +203,7 @@ func (a *administrator) plan(ctx context.Context) (retry bool) {
 	// The reports may be older than c. Suppose that a member reports, then crashes, and the
 	// previous leader commits its exchange as c. Planning from the old report would cancel that
 	// exchange. So plan again, from reports that are newer than c.
-	reports = a.planningReports(c, refresh(ctx, a.gate, a.cfg.ElectionTimeout, a.gate.Reports()))
+	reports = a.planningReports(c, refresh(ctx, a.gate, a.cfg.effectiveElectionTimeout(), a.gate.Reports()))
 	if next := c.Plan(reports, times); next != c {
 		a.cfg.Env.OnStep("update catalog")
 		if err := a.commit(ctx, next); err != nil {

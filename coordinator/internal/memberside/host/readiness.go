@@ -108,7 +108,7 @@ func (r *readiness) deleteOldStores() {
 // A read counts only if it begins after the catalog has recorded the promotion. The replica has
 // then applied that promotion, and knows that it may vote.
 func (r *readiness) catchUp(ctx context.Context, c *catalog.Catalog, store catalog.StoreID) (behind int64) {
-	ctx, cancel := context.WithTimeout(ctx, protocol.ResponseTimeout(r.catalogs.cfg.ElectionTimeout))
+	ctx, cancel := context.WithTimeout(ctx, protocol.ResponseTimeout(r.catalogs.cfg.effectiveElectionTimeout()))
 	defer cancel()
 	node := r.catalogs.raft.node()
 	var reads sync.WaitGroup

@@ -100,7 +100,7 @@ const catchUpReads = 3
 // row, each within an election timeout.
 func (r *reconciler) caughtUp(ctx context.Context) bool {
 	for range catchUpReads {
-		ctx, cancel := context.WithTimeout(ctx, r.cfg.ElectionTimeout)
+		ctx, cancel := context.WithTimeout(ctx, r.cfg.effectiveElectionTimeout())
 		err := r.node.Read(ctx, r.group, func(*statemachine.Machine) {})
 		cancel()
 		if err != nil {
@@ -132,7 +132,7 @@ func (r *reconciler) reconfigure(ctx context.Context, g catalog.Group, leader ca
 	}
 	// Ask only the peers that run a replica of this group.
 	maps.DeleteFunc(reports, func(_ catalog.NodeID, report catalog.Report) bool { return report.Replicas[r.group].ID == 0 })
-	step := g.Next(r.group, leader, m, refresh(ctx, r.gate, r.cfg.ElectionTimeout, reports))
+	step := g.Next(r.group, leader, m, refresh(ctx, r.gate, r.cfg.effectiveElectionTimeout(), reports))
 	if step.Action == "" {
 		return
 	}

@@ -72,6 +72,9 @@ type Leader struct {
 
 // FailoverState is a replica's view of its group.
 type FailoverState struct {
+	// ElectionTimeout is the effective one; see clock.SchedulingMonitor.
+	ElectionTimeout time.Duration
+
 	Leader Leader
 	// Down is when the connection to the leader closed, if the latest attempt to reconnect was
 	// refused, or when the leader was found silent, if it still is. Otherwise it is zero.
@@ -112,7 +115,6 @@ func FailoverStepInterval(election time.Duration) time.Duration {
 // Failover holds the failover state of one replica. It is not safe for concurrent use.
 type Failover struct {
 	self     catalog.ReplicaID
-	election time.Duration
 	received map[catalog.ReplicaID]received
 	attempt  failoverAttempt
 }
@@ -131,9 +133,9 @@ type failoverAttempt struct {
 	majority  time.Time // when a majority first agreed
 }
 
-// NewFailover returns the Detector of a replica with the given election timeout.
-func NewFailover(self catalog.ReplicaID, election time.Duration) *Failover {
-	return &Failover{self: self, election: election, received: map[catalog.ReplicaID]received{}}
+// NewFailover returns the Failover of a replica.
+func NewFailover(self catalog.ReplicaID) *Failover {
+	return &Failover{self: self, received: map[catalog.ReplicaID]received{}}
 }
 
 // Receive records another replica's suspicion. The caller must then call Step.
@@ -142,9 +144,9 @@ func (d *Failover) Receive(now time.Time, from catalog.ReplicaID, r Suspicion) {
 }
 
 // Suspects reports whether the replica has evidence that its leader is down, by rule 1 of the
-// package comment. It reads only s.Leader and s.Down.
+// package comment. It reads only s.ElectionTimeout, s.Leader and s.Down.
 func (d *Failover) Suspects(now time.Time, s FailoverState) bool {
-	return !s.Down.Before(s.Leader.Since) && now.Sub(s.Down) < d.election
+	return !s.Down.Before(s.Leader.Since) && now.Sub(s.Down) < s.ElectionTimeout
 }
 
 // Step returns the replica's next action. While the replica suspects its leader, that is to
@@ -159,7 +161,7 @@ func (d *Failover) Step(now time.Time, s FailoverState) (a FailoverAction) {
 	}
 	// The term has risen, so an election is in progress. Give it time to finish, because
 	// another campaign would raise the term again and cancel it.
-	if s.Term > s.Leader.Term && now.Sub(attempt.start) < d.election/graceDivisor {
+	if s.Term > s.Leader.Term && now.Sub(attempt.start) < s.ElectionTimeout/graceDivisor {
 		return FailoverAction{}
 	}
 	// Fix this replica's rank when it first sends the suspicion. The leader's last entries
@@ -171,27 +173,27 @@ func (d *Failover) Step(now time.Time, s FailoverState) (a FailoverAction) {
 		attempt.suspicion.Log = s.Log
 	}
 	peers := slices.DeleteFunc(slices.Clone(s.Voters), func(id catalog.ReplicaID) bool { return id == d.self || id == s.Leader.ID })
-	if now.Sub(attempt.sent) >= d.election/resendDivisor {
+	if now.Sub(attempt.sent) >= s.ElectionTimeout/resendDivisor {
 		a.SendTo = peers
 		attempt.sent = now
 	}
 	a.Suspicion = attempt.suspicion
-	a.Campaign = d.shouldCampaign(now, peers, s.Unreachable)
+	a.Campaign = d.shouldCampaign(now, s, peers)
 	return a
 }
 
 // shouldCampaign reports whether a majority suspects the leader and this replica ranks first
 // among them. peers lists the voters other than this one and the leader.
-func (d *Failover) shouldCampaign(now time.Time, peers, unreachable []catalog.ReplicaID) bool {
+func (d *Failover) shouldCampaign(now time.Time, s FailoverState, peers []catalog.ReplicaID) bool {
 	own := d.attempt.suspicion
 	agreeing := 1    // voters that suspect the leader, including this one
 	complete := true // every reachable peer is among them
 	for _, id := range peers {
 		r := d.received[id]
 		switch {
-		case r.Leader != own.Leader || r.Term != own.Term || now.Sub(r.at) >= d.election/expiryDivisor:
+		case r.Leader != own.Leader || r.Term != own.Term || now.Sub(r.at) >= s.ElectionTimeout/expiryDivisor:
 			// The peer has sent no recent suspicion of this leader in this term.
-			complete = complete && slices.Contains(unreachable, id)
+			complete = complete && slices.Contains(s.Unreachable, id)
 		case cmp.Or(r.Log.Compare(own.Log), cmp.Compare(r.priority(), own.priority()), cmp.Compare(d.self, id)) > 0:
 			return false // the peer is the better candidate
 		default:
@@ -219,5 +221,5 @@ func (d *Failover) shouldCampaign(now time.Time, peers, unreachable []catalog.Re
 	//  3. The suspicions of D and E arrive, and give both B and C a majority. Each campaigns,
 	//     because the other's suspicion arrives one interval later. That happens in every group
 	//     that A led.
-	return complete || now.Sub(d.attempt.majority) >= d.election/waitDivisor
+	return complete || now.Sub(d.attempt.majority) >= s.ElectionTimeout/waitDivisor
 }

@@ -53,8 +53,9 @@ func simulate(t *testing.T, scenario func(*model) string) {
 		}
 		voters := ids[:len(ids)-1]
 		for _, id := range ids[1:] {
-			m.replicas[id] = &replica{Failover: NewFailover(id, electionMillis*time.Millisecond), FailoverState: FailoverState{
-				Leader: Leader{ids[0], firstTerm, m.time()}, Term: firstTerm, Voters: voters,
+			m.replicas[id] = &replica{Failover: NewFailover(id), FailoverState: FailoverState{
+				ElectionTimeout: electionMillis * time.Millisecond,
+				Leader:          Leader{ids[0], firstTerm, m.time()}, Term: firstTerm, Voters: voters,
 				Log: Position{firstTerm - m.Uint64N(4)/3, 10 + m.Uint64N(2)},
 			}}
 			if m.learner = m.replicas[id]; len(m.followers) < len(voters)-1 {

@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"log/slog"
+	"math"
 	"strings"
 	"time"
 
@@ -63,6 +64,9 @@ type Config struct {
 	// one to two timeouts without a heartbeat. It is rounded down to a multiple of
 	// 10 ms, with a minimum of 10 ms.
 	ElectionTimeout time.Duration
+	// Scheduling extends that timeout while this node or most of its peers are starved. The node
+	// tells it the delay of its peers. If nil, the timeout is fixed.
+	Scheduling *clock.SchedulingMonitor
 	// Clock measures lease deadlines.
 	Clock clock.Clock
 	// Logger receives this package's messages and Dragonboat's errors. It also
@@ -169,11 +173,33 @@ func engineWorkers(cpus, groups int) uint64 { return uint64(max(1, min(cpus/2, g
 type FS = config.IFS
 
 // timing derives time limits from the election timeout.
-type timing struct{ election time.Duration }
+type timing struct {
+	election   time.Duration
+	scheduling *clock.SchedulingMonitor // may be nil
+}
 
-func (c Config) timing() timing { return timing{election: c.ElectionTimeout} }
+// timing returns the limits for the configured election timeout.
+func (c Config) timing() timing {
+	return timing{election: c.ElectionTimeout, scheduling: c.Scheduling}
+}
 
-// tick returns Dragonboat's tick interval, a whole number of milliseconds.
+// effective returns the limits for the election timeout that is in effect now.
+func (t timing) effective() timing { return timing{election: t.scheduling.ElectionTimeout(t.election)} }
+
+// extend scales d by the ratio of the effective election timeout to the configured one.
+func (t timing) extend(d time.Duration) time.Duration {
+	ratio := float64(t.effective().tick()) / float64(t.tick())
+	return time.Duration(ratio * float64(d))
+}
+
+// forDragonboat returns the timeout to pass to Dragonboat for a request that may take d. Dragonboat
+// converts it to a number of ticks, so it is extended as they are.
+func (t timing) forDragonboat(d time.Duration) time.Duration {
+	const maxTicks = math.MaxInt64 / dragonboatTick
+	return min(d/t.tick(), maxTicks) * dragonboatTick
+}
+
+// tick returns the time between Raft's ticks, a whole number of milliseconds.
 func (t timing) tick() time.Duration {
 	return max((t.election / electionTicks).Truncate(time.Millisecond), time.Millisecond)
 }
@@ -200,7 +226,7 @@ func (c Config) hostConfig(events *listener, raft *raftTransport) config.NodeHos
 		DeploymentID:        c.deploymentID(),
 		NodeHostID:          raftdir.HostID(uint64(c.Node)).String(),
 		NodeHostDir:         c.Dir,
-		RTTMillisecond:      uint64(c.timing().tick().Milliseconds()),
+		RTTMillisecond:      uint64(dragonboatTick.Milliseconds()),
 		RaftAddress:         c.Address, // peers know this node by its NodeHostID
 		RaftEventListener:   events,
 		SystemEventListener: events,

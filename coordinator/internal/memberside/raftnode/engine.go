@@ -92,11 +92,18 @@ func (e *engine) call(fn func(*dragonboat.NodeHost) error) error {
 
 // callSync runs a blocking Dragonboat request for at most two election timeouts.
 func (e *engine) callSync(ctx context.Context, fn func(context.Context, *dragonboat.NodeHost) error) error {
-	ctx, cancel := context.WithTimeout(ctx, e.timing.requestTimeout())
+	timeout := e.timing.requestTimeout()
+	ctx, cancel := context.WithTimeout(ctx, e.timing.extend(timeout))
 	defer cancel()
-	stop := context.AfterFunc(e.ctx, cancel) // drain would otherwise wait for the timeout
-	defer stop()
-	return e.call(func(host *dragonboat.NodeHost) error { return fn(ctx, host) })
+	// Dragonboat takes the request's timeout from the deadline, so it must not see that of ctx. The
+	// request also ends with e.ctx, or drain would wait for it.
+	request, cancelRequest := context.WithTimeout(e.ctx, e.timing.forDragonboat(timeout))
+	defer cancelRequest()
+	context.AfterFunc(ctx, cancelRequest)
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return e.call(func(host *dragonboat.NodeHost) error { return fn(request, host) })
 }
 
 // pollsPerTick is how often engine.poll checks its condition.
@@ -121,7 +128,7 @@ func (e *engine) sendHeartbeats(r *replica) {
 		return
 	}
 	defer e.guard.leave()
-	_, _ = e.host.ReadIndex(uint64(r.group), e.timing.requestTimeout())
+	_, _ = e.host.ReadIndex(uint64(r.group), e.timing.forDragonboat(e.timing.requestTimeout()))
 }
 
 // requestTransfer implements Node.Transfer.
@@ -161,7 +168,7 @@ func (e *engine) propose(group statemachine.GroupID, data []byte, timeout time.D
 	}
 	timeout = max(timeout, e.timing.minTimeout())
 	elected := r.leader.next()
-	request, err := e.host.Propose(r.session, data, timeout)
+	request, err := e.host.Propose(r.session, data, e.timing.forDragonboat(timeout))
 	if err == nil {
 		e.waiters.Add(1) // under the guard, so it precedes the Wait in stop
 	}
@@ -188,7 +195,7 @@ func (e *engine) propose(group statemachine.GroupID, data []byte, timeout time.D
 // ones would hold back new ones until then. await therefore gives up when the leader
 // changes.
 func (e *engine) await(ctx context.Context, request *dragonboat.RequestState, timeout time.Duration, elected <-chan struct{}) error {
-	limit := timeout + e.timing.outcomeGrace()
+	limit := e.timing.extend(timeout + e.timing.outcomeGrace())
 	timer := time.NewTimer(limit)
 	defer timer.Stop()
 	select {
@@ -218,7 +225,7 @@ func (e *engine) barrier(ctx context.Context, r *replica, timeout time.Duration)
 		return ErrClosed
 	}
 	elected := r.leader.next()
-	request, err := e.host.ReadIndex(uint64(r.group), timeout)
+	request, err := e.host.ReadIndex(uint64(r.group), e.timing.forDragonboat(timeout))
 	e.guard.leave()
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNotReady, err)

@@ -25,14 +25,14 @@ func (n *Node) SetPeerDown(member statemachine.NodeID, closed time.Time) {
 // failoverLoop drives the leadership.Failover of every replica. It uses no timer and sends
 // nothing unless a replica suspects its leader.
 type failoverLoop struct {
-	groups   groupTable
-	health   *health
-	election time.Duration
-	senders  *senders
-	pinger   *pinger
-	local    *localDelivery
-	wakeup   chan struct{}
-	closed   sync.Map // statemachine.NodeID to the time.Time given to SetPeerDown
+	groups  groupTable
+	health  *health
+	timing  timing
+	senders *senders
+	pinger  *pinger
+	local   *localDelivery
+	wakeup  chan struct{}
+	closed  sync.Map // statemachine.NodeID to the time.Time given to SetPeerDown
 }
 
 func (l *failoverLoop) run(ctx context.Context) {
@@ -58,7 +58,7 @@ func (l *failoverLoop) runWhileSuspecting(ctx context.Context) {
 			}
 		}
 		out.send(l.senders)
-		if !suspecting || !wait.For(ctx, l.wakeup, leadership.FailoverStepInterval(l.election)) {
+		if !suspecting || !wait.For(ctx, l.wakeup, leadership.FailoverStepInterval(l.timing.effective().election)) {
 			return
 		}
 	}
@@ -102,6 +102,7 @@ func (l *failoverLoop) step(r *replica, out outbox[SuspicionMessage]) bool {
 // Node.RefuseLeadership.
 func (l *failoverLoop) state(r *replica) (s leadership.FailoverState, suspects bool) {
 	s, resigned := r.leader.failoverState()
+	s.ElectionTimeout = l.timing.effective().election
 	s.Down = l.closedAt(s.Leader.ID.Node())
 	if silent := l.pinger.silentSince(s.Leader.ID.Node()); silent.After(s.Down) {
 		s.Down = silent

@@ -86,6 +86,8 @@ type PingMessage struct {
 	Latency   time.Duration `cbor:"5,keyasint,omitempty"`
 	Slow      bool          `cbor:"6,keyasint,omitempty"`
 	Idle      bool          `cbor:"7,keyasint,omitempty"` // the next ping may take long; see pinger
+	// SchedulingDelay is the sender's own; see clock.SchedulingMonitor.Delay.
+	SchedulingDelay time.Duration `cbor:"8,keyasint,omitempty"`
 }
 
 // SuspicionMessage states that the sender finds its leader down. It has the fields of a

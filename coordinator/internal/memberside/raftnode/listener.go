@@ -15,12 +15,13 @@ import (
 type listener struct {
 	systemEvents
 	groups  groupTable
+	ticker  *raftTicker
 	elected chan<- struct{} // see pinger.elected
 	pending *wait.Queue[raftio.LeaderInfo]
 }
 
-func newListener(groups groupTable, elected chan<- struct{}) *listener {
-	return &listener{groups: groups, elected: elected, pending: wait.NewQueue[raftio.LeaderInfo]()}
+func newListener(groups groupTable, ticker *raftTicker, elected chan<- struct{}) *listener {
+	return &listener{groups: groups, ticker: ticker, elected: elected, pending: wait.NewQueue[raftio.LeaderInfo]()}
 }
 
 // LeaderUpdated implements raftio.IRaftEventListener. The queue is unbounded, but
@@ -55,17 +56,22 @@ func (l *listener) SnapshotCreated(info raftio.SnapshotInfo) {
 }
 
 // SendSnapshotStarted implements raftio.ISystemEventListener.
-func (l *listener) SendSnapshotStarted(info raftio.SnapshotInfo) { l.observeSnapshot(info, true) }
+func (l *listener) SendSnapshotStarted(info raftio.SnapshotInfo) {
+	if r := l.groups.get(info.ShardID); r != nil {
+		r.lag.observeSnapshot(catalog.ReplicaID(info.ReplicaID), true) // ReplicaID is the recipient
+	}
+}
 
 // SendSnapshotCompleted implements raftio.ISystemEventListener.
-func (l *listener) SendSnapshotCompleted(info raftio.SnapshotInfo) { l.observeSnapshot(info, false) }
+func (l *listener) SendSnapshotCompleted(info raftio.SnapshotInfo) { l.endSnapshot(info, false) }
 
 // SendSnapshotAborted implements raftio.ISystemEventListener.
-func (l *listener) SendSnapshotAborted(info raftio.SnapshotInfo) { l.observeSnapshot(info, false) }
+func (l *listener) SendSnapshotAborted(info raftio.SnapshotInfo) { l.endSnapshot(info, true) }
 
-func (l *listener) observeSnapshot(info raftio.SnapshotInfo, sending bool) {
+func (l *listener) endSnapshot(info raftio.SnapshotInfo, failed bool) {
 	if r := l.groups.get(info.ShardID); r != nil {
-		r.lag.observeSnapshot(catalog.ReplicaID(info.ReplicaID), sending) // ReplicaID is the recipient
+		r.lag.observeSnapshot(catalog.ReplicaID(info.ReplicaID), false)
+		l.ticker.reportSnapshot(r, info.ReplicaID, failed)
 	}
 }
 

@@ -117,7 +117,7 @@ func (w *logWriter) enqueue(updates []raftpb.Update, mustWait bool) (blocking *l
 		go w.run(first)
 	case mustWait:
 		blocking = w.next
-	case w.next.bytes > maxQueuedBytes, time.Since(w.started) > w.writes.slowWrite:
+	case w.next.bytes > maxQueuedBytes, w.writes.isSlow(time.Since(w.started)):
 		// A leader whose disk hangs can commit nothing. If its step workers kept sending
 		// heartbeats, it would never be replaced.
 		blocking = w.running

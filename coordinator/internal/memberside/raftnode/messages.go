@@ -491,7 +491,7 @@ func (mr *messageRules) incomingPings(from transport.Identity, payload []byte) e
 		return err
 	}
 	for _, p := range pings {
-		if p.To != mr.node || p.Sent < 0 || p.Echo < 0 || p.Latency < 0 {
+		if p.To != mr.node || p.Sent < 0 || p.Echo < 0 || p.Latency < 0 || p.SchedulingDelay < 0 {
 			return fmt.Errorf("invalid ping %+v for node %d", p, mr.node)
 		}
 	}
@@ -628,6 +628,17 @@ func newCommitMessage(r *replica, announcement CommitMessage) raftpb.Message {
 // newStepMessage returns a message whose only effect is that r takes a step.
 func newStepMessage(r *replica) raftpb.Message {
 	return raftpb.Message{Type: raftpb.NoOP, ShardID: uint64(r.group), To: uint64(r.id)}
+}
+
+// newTickMessage returns the message that advances r's clock to the given number of ticks.
+func newTickMessage(r *replica, count uint64) raftpb.Message {
+	id := uint64(r.id)
+	return raftpb.Message{Type: raftpb.LocalTick, ShardID: uint64(r.group), From: id, To: id, Hint: count}
+}
+
+// newSnapshotStatusMessage returns the message that tells r how a snapshot for follower has ended.
+func newSnapshotStatusMessage(r *replica, follower uint64, failed bool) raftpb.Message {
+	return raftpb.Message{Type: raftpb.SnapshotStatus, ShardID: uint64(r.group), From: follower, To: uint64(r.id), Reject: failed}
 }
 
 // newDeferredAcknowledgments returns what clampAcknowledgment has kept from r and may pass now that

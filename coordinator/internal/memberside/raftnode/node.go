@@ -98,7 +98,8 @@ func (n *Node) open() error {
 
 	rules := newMessageRules(cfg, n.groups)
 	raft := newRaftTransport(cfg, rules)
-	events := newListener(n.groups, rules.pinger.elected)
+	ticker := &raftTicker{groups: n.groups, local: rules.local, timing: cfg.timing()}
+	events := newListener(n.groups, ticker, rules.pinger.elected)
 	hostConfig := cfg.hostConfig(events, raft)
 	logs := newLogFactory(cfg, hostConfig.Expert.LogDBFactory, rules)
 	hostConfig.Expert.LogDBFactory = logs
@@ -120,32 +121,33 @@ func (n *Node) open() error {
 	n.manager = &replicaManager{cfg: cfg, groups: n.groups, engine: engine, events: events, logStore: logs.store, logWriter: logs.log, workers: &n.workers}
 	n.transfers = &transferrer{engine: engine, health: n.health, senders: n.senders, timing: cfg.timing()}
 	n.failover = &failoverLoop{
-		groups:   n.groups,
-		health:   n.health,
-		election: cfg.ElectionTimeout,
-		senders:  n.senders,
-		pinger:   rules.pinger,
-		local:    rules.local,
-		wakeup:   rules.suspected,
+		groups:  n.groups,
+		health:  n.health,
+		timing:  cfg.timing(),
+		senders: n.senders,
+		pinger:  rules.pinger,
+		local:   rules.local,
+		wakeup:  rules.suspected,
 	}
 	n.disk = newDiskMonitor(n)
 	watcher := &groupWatcher{
 		writes:         n.writes,
 		groups:         n.groups,
 		health:         n.health,
-		election:       cfg.ElectionTimeout,
+		timing:         cfg.timing(),
 		senders:        n.senders,
 		catchUpSenders: raft.catchUp.senders,
 	}
 	limiter := &logLimiter{groups: n.groups, engine: engine, store: logs.store, cfg: cfg}
 	latency := newLatencyMonitor(n, n.writes)
+	ctx := engine.ctx
+	n.workers.Go(func() { ticker.run(ctx) })
 	// The first replicas replay their logs while the others start. A panic during that replay is
 	// left to watchFailure, so that the result of Open does not depend on its timing.
 	if err := n.Update(cfg.Catalog); err != nil && !errors.Is(err, locktable.ErrApply) {
 		return errors.Join(err, n.Close())
 	}
 
-	ctx := engine.ctx
 	n.workers.Go(func() { n.watchFailure(ctx) })
 	n.workers.Go(func() { events.notifyLoop(ctx.Done()) })
 	n.workers.Go(func() { n.disk.run(ctx) })

@@ -2,9 +2,11 @@ package raftnode
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/internal/netstream"
@@ -16,7 +18,7 @@ import (
 //
 //   - A peer from which nothing arrives is silent; see protocol.PeerSilence. If it leads,
 //     failoverLoop replaces it. Otherwise failoverLoop does not wait for its suspicion.
-//   - They carry the samples and round-trip times for latencyMonitor.
+//   - They carry the samples and round-trip times for latencyMonitor, and the scheduling delays.
 //   - They keep the streams between followers open. A dial takes three round trips, and an election
 //     only two. Suppose that B campaigns and dials C, and that C then dials B to answer. With 280
 //     ms between them, the answer arrives after two seconds, by which time both have campaigned
@@ -29,12 +31,13 @@ import (
 //
 // It is safe for concurrent use.
 type pinger struct {
-	groups   groupTable
-	senders  *senders
-	election time.Duration
-	silent   chan<- struct{} // wakes failoverLoop
-	elected  chan struct{}   // wakes run, because a new leader must not remain idle
-	start    time.Time       // origin of the timestamps in pings
+	groups     groupTable
+	senders    *senders
+	election   time.Duration
+	scheduling *clock.SchedulingMonitor
+	silent     chan<- struct{} // wakes failoverLoop
+	elected    chan struct{}   // wakes run, because a new leader must not remain idle
+	start      time.Time       // origin of the timestamps in pings
 
 	mu    sync.Mutex
 	peers map[statemachine.NodeID]*pingedPeer
@@ -55,21 +58,23 @@ type pingedPeer struct {
 	stream  *netstream.Stream // of the last frame; may be nil
 	reads   uint64            // stream.Reads when data last arrived from the peer
 
-	ping    PingMessage // the last one
-	arrived time.Time   // of ping; zero once it has been echoed
+	ping         PingMessage // the last one
+	arrived      time.Time   // of ping; zero once it has been echoed
+	delayExpires time.Time   // when ping.SchedulingDelay stops counting
 
 	lastRoundTrip time.Duration // see pinger.roundTripLocked
 }
 
 func newPinger(cfg Config, groups groupTable, senders *senders, silent chan<- struct{}) *pinger {
 	return &pinger{
-		groups:   groups,
-		senders:  senders,
-		election: cfg.ElectionTimeout,
-		silent:   silent,
-		elected:  make(chan struct{}, 1),
-		start:    time.Now(),
-		peers:    map[statemachine.NodeID]*pingedPeer{},
+		groups:     groups,
+		senders:    senders,
+		election:   cfg.ElectionTimeout,
+		scheduling: cfg.Scheduling,
+		silent:     silent,
+		elected:    make(chan struct{}, 1),
+		start:      time.Now(),
+		peers:      map[statemachine.NodeID]*pingedPeer{},
 	}
 }
 
@@ -82,6 +87,7 @@ func (p *pinger) run(ctx context.Context, latency *latencyMonitor) {
 	wasIdle := false // at the last ping
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+	defer p.scheduling.SetPeerDelay(0) // the process may continue without replicas
 	for {
 		select {
 		case <-ctx.Done():
@@ -93,6 +99,7 @@ func (p *pinger) run(ctx context.Context, latency *latencyMonitor) {
 		late := now.Sub(due)
 		peers := p.groups.peers()
 		latency.step(now, late)
+		p.scheduling.SetPeerDelay(p.peerDelay(now))
 		nextCheck := p.findSilent(peers, now, late)
 		hearsActivePeer := !nextCheck.IsZero()
 		idle := len(peers) <= maxIdlePeers && hearsActivePeer && !latency.measuring && !p.groups.leadsAny()
@@ -126,7 +133,7 @@ func (p *pinger) send(peers map[statemachine.NodeID]bool, latency *latencyMonito
 	out := outbox[PingMessage]{}
 	p.mu.Lock()
 	for node := range peers {
-		ping := PingMessage{To: node, Sent: time.Since(p.start), Idle: idle}
+		ping := PingMessage{To: node, Sent: time.Since(p.start), Idle: idle, SchedulingDelay: p.scheduling.Delay()}
 		latency.addSample(&ping)
 		if peer := p.peerLocked(node); !peer.arrived.IsZero() {
 			ping.Echo = peer.ping.Sent + time.Since(peer.arrived)
@@ -160,6 +167,7 @@ func (p *pinger) findSilent(peers map[statemachine.NodeID]bool, now time.Time, l
 			peer.reads = peer.stream.Reads()
 			peer.silence.Heard(peer.stream.LastRead())
 		}
+		peer.silence.SetSchedulingDelay(now, p.scheduling.QuorumDelay())
 		deadline, becameSilent := peer.silence.Check(now, late, p.roundTripLocked(node))
 		if becameSilent {
 			wait.Notify(p.silent)
@@ -213,6 +221,31 @@ func (p *pinger) receive(from statemachine.NodeID, ping PingMessage) {
 	peer := p.peerLocked(from)
 	peer.ping = ping
 	peer.arrived = time.Now()
+	longestInterval := idlePingIntervals * protocol.PingInterval(p.election)
+	lifetime := 2 * clock.EffectiveElectionTimeout(longestInterval, ping.SchedulingDelay)
+	peer.delayExpires = peer.arrived.Add(lifetime)
+}
+
+// peerDelay returns the scheduling delay of the peers that this node needs for a quorum. That is
+// the lower median of those that still send pings.
+//
+// A node's own delay would not do. Suppose that leader A is idle, and B and C are starved. A would
+// step down for lack of responses, and would be too impatient to be elected again. The longest
+// delay would not do either: if only A is starved, B and C must replace it as fast as a dead leader.
+func (p *pinger) peerDelay(now time.Time) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var delays []time.Duration
+	for _, peer := range p.peers {
+		if now.Before(peer.delayExpires) {
+			delays = append(delays, peer.ping.SchedulingDelay)
+		}
+	}
+	if len(delays) == 0 {
+		return 0
+	}
+	slices.Sort(delays)
+	return delays[(len(delays)-1)/2]
 }
 
 // silentSince returns when a peer was found silent, or the zero time if it is not silent.

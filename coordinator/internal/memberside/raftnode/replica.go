@@ -80,7 +80,7 @@ func newReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Rep
 		onChange:  cfg.OnChange,
 		leader:    newLeaderView(id),
 		lag:       newLagMonitor(cfg.ElectionTimeout),
-		detector:  &lockedDetector{detector: leadership.NewFailover(id, cfg.ElectionTimeout)},
+		detector:  &lockedDetector{detector: leadership.NewFailover(id)},
 		table: locktable.New(locktable.Config{
 			Bootstrap:       cfg.bootstrap(slot.group),
 			ElectionTimeout: cfg.ElectionTimeout,

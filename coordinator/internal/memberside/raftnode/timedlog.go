@@ -172,23 +172,33 @@ const syncsPerElection = 4
 // writeMonitor passes the timing of log writes to latencyMonitor and groupWatcher. It is safe for
 // concurrent use.
 type writeMonitor struct {
-	log       *slog.Logger
-	warnings  rate.Sometimes
-	slowWrite time.Duration
-	bytes     atomic.Uint64 // of all entries that have been written
-	begun     atomic.Bool   // a write of entries has begun
-	fastFor   atomic.Int64  // the number of further writes of entries for which the disk counts as fast
-	delayed   chan struct{} // a slow write has ended
-	writers   sync.Map      // worker ID to *wait.Watchdog
+	log      *slog.Logger
+	warnings rate.Sometimes
+	timing   timing
+	bytes    atomic.Uint64 // of all entries that have been written
+	begun    atomic.Bool   // a write of entries has begun
+	fastFor  atomic.Int64  // the number of further writes of entries for which the disk counts as fast
+	delayed  chan struct{} // a slow write has ended
+	writers  sync.Map      // worker ID to *wait.Watchdog
 }
 
 func newWriteMonitor(cfg Config) *writeMonitor {
 	return &writeMonitor{
-		log:       cfg.Logger,
-		warnings:  rate.Sometimes{Interval: time.Minute},
-		slowWrite: slowWriteTicks * cfg.timing().tick(),
-		delayed:   make(chan struct{}, 1),
+		log:      cfg.Logger,
+		warnings: rate.Sometimes{Interval: time.Minute},
+		timing:   cfg.timing(),
+		delayed:  make(chan struct{}, 1),
 	}
+}
+
+// isSlow reports whether a write that has taken so long shows a slow disk.
+//
+// A write also waits for a CPU: before Pebble's goroutine starts it, after the sync, and before the
+// caller continues. Those waits are not the disk's fault.
+func (m *writeMonitor) isSlow(elapsed time.Duration) bool {
+	const waitsPerWrite = 3
+	excess := elapsed - slowWriteTicks*m.timing.tick()
+	return excess > 0 && excess > waitsPerWrite*m.timing.scheduling.Delay()
 }
 
 // begin records that a worker begins to write entries. The caller must pass the result to end.
@@ -227,7 +237,7 @@ func (m *writeMonitor) isFast() bool { return m.fastFor.Load() > 0 }
 // case that all disks are slow, in which latencyMonitor finds no outlier.
 func (m *writeMonitor) reportIfSlow(start time.Time, groups groupTable) {
 	elapsed := time.Since(start)
-	if elapsed <= m.slowWrite {
+	if !m.isSlow(elapsed) {
 		return
 	}
 	wait.Notify(m.delayed)

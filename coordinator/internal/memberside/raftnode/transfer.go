@@ -88,7 +88,7 @@ func (n *Node) RefuseLeadership(ctx context.Context) {
 	for r := range n.groups.replicas {
 		r.leader.resign()
 	}
-	maxAge := campaignTicks*n.cfg.timing().tick() + n.senders.roundTrip()
+	maxAge := campaignTicks*n.cfg.timing().effective().tick() + n.senders.roundTrip()
 	for r := range n.groups.replicas {
 		n.engine.poll(ctx, func() bool { return !r.leader.campaigning(maxAge) })
 	}
@@ -141,7 +141,7 @@ func (tr *transferrer) transferLeadership(ctx context.Context, r *replica, rotat
 	// one also pauses proposals, and the loop below recovers if it fails.
 	_ = tr.engine.requestTransfer(r.group, target.Node())
 
-	tick := tr.timing.tick()
+	tick := tr.timing.effective().tick()
 	start := time.Now()
 	chosen := start
 	// Wait for a new leader. Until then, repeatTimeoutNow adds a TimeoutNow to each heartbeat
@@ -168,7 +168,7 @@ func (tr *transferrer) transferLeadership(ctx context.Context, r *replica, rotat
 		default:
 			tr.engine.sendHeartbeats(r) // they carry TimeoutNow
 		}
-		return time.Since(start) >= tr.timing.election+t.roundTrip+t.slack
+		return time.Since(start) >= tr.timing.effective().election+t.roundTrip+t.slack
 	})
 }
 
@@ -210,7 +210,7 @@ func (tr *transferrer) beginTransfer(ctx context.Context, r *replica) *transfer 
 // returns them, or none if no transfer can succeed, and the time that a quorum
 // took to respond. The group keeps serving requests meanwhile.
 func (tr *transferrer) findCandidates(ctx context.Context, r *replica, t *transfer) (candidates []catalog.ReplicaID, quorumTime time.Duration) {
-	tick := tr.timing.tick()
+	tick := tr.timing.effective().tick()
 	start := time.Now()
 	needed := t.voters / 2 // peers that form a quorum with this node
 	tr.engine.poll(ctx, func() bool {

@@ -121,7 +121,7 @@ func idleGroups(n int) groupTable {
 		r.log = slog.New(slog.DiscardHandler)
 		r.tail.init(raftpb.State{}, 10)
 		r.running.Store(true)
-		r.detector = &lockedDetector{detector: leadership.NewFailover(r.id, election)}
+		r.detector = &lockedDetector{detector: leadership.NewFailover(r.id)}
 		g.replica.Store(r)
 	}
 	return groups

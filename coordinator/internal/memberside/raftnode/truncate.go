@@ -89,7 +89,8 @@ func (l *logLimiter) truncate(r *replica, index uint64) error {
 		option = dragonboat.SnapshotOption{OverrideCompactionOverhead: true, CompactionOverhead: keepAllEntries}
 	}
 	return l.engine.call(func(host *dragonboat.NodeHost) error {
-		_, err := host.RequestSnapshot(uint64(r.group), option, l.cfg.timing().requestTimeout())
+		t := l.cfg.timing()
+		_, err := host.RequestSnapshot(uint64(r.group), option, t.forDragonboat(t.requestTimeout()))
 		return err
 	})
 }

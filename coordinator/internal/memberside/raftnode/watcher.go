@@ -27,19 +27,19 @@ func (w *groupWatch) shouldAnnounceCommit(hasLeader bool) bool {
 // groupWatcher prompts the groups that would otherwise make no progress. It finds lagging
 // replicas, sends the heartbeats that Dragonboat omits and announces commit indexes.
 type groupWatcher struct {
-	groups   groupTable
-	health   *health
-	writes   *writeMonitor
-	election time.Duration
-	senders  *senders
+	groups  groupTable
+	health  *health
+	writes  *writeMonitor
+	timing  timing
+	senders *senders
 	// catchUpSenders have streams only while a follower catches up.
 	catchUpSenders *senders
 }
 
-// run checks all groups once per election timeout until ctx ends. It never blocks on a
+// run checks all groups once per effective election timeout until ctx ends. It never blocks on a
 // group, so a stuck group delays no other.
 func (w *groupWatcher) run(ctx context.Context) {
-	ticker := time.NewTicker(w.election)
+	ticker := time.NewTicker(w.timing.election)
 	defer ticker.Stop()
 	watches := make([]groupWatch, len(w.groups))
 	for {
@@ -51,6 +51,7 @@ func (w *groupWatcher) run(ctx context.Context) {
 			continue
 		case <-ticker.C:
 		}
+		ticker.Reset(w.timing.effective().election)
 		w.catchUpSenders.stopUnused()
 		w.sendLearnerHeartbeats()
 		announcements := outbox[CommitMessage]{}

@@ -1,0 +1,126 @@
+package clock
+
+import (
+	"sync"
+	"time"
+)
+
+// This file measures how long the goroutines of this process wait for a CPU, and derives the
+// effective election timeout from that.
+//
+// A goroutine that the network wakes joins the end of Go's run queue. If the application has 100
+// goroutines that compute on two processors, it waits there for about a second. A goroutine that a
+// timer wakes usually runs at once. So messages become slow, and timeouts do not:
+//
+//  1. The application is equally busy in all members. Each message waits a second to be read.
+//  2. The leader's election timeout of one second passes without a response, so it steps down.
+//  3. A candidate needs two seconds to get a vote, and starts anew before that.
+//  4. The group drops all proposals meanwhile. Leases end, although a commit takes four seconds,
+//     and a renewal may take almost ten.
+//
+// The rule against this is that an election timeout lasts at least delaysPerElection scheduling
+// delays. It applies wherever a timeout decides that another process, or a request, has failed. It
+// never applies to the deadline of a lease, so safety does not depend on it.
+
+const (
+	// delaysPerElection covers a commit on a follower, which takes four messages and a sync.
+	delaysPerElection = 5
+	// MaxSchedulingDelay limits a measurement, which may include a pause of the whole process.
+	MaxSchedulingDelay = 10 * time.Second
+
+	// sampleInterval is the shortest time between the starts of two measurements.
+	sampleInterval = 90 * time.Millisecond
+	// sampleLifetime is the time for which the estimate is valid without another measurement.
+	sampleLifetime = 5 * time.Second
+	// A measurement lowers the estimate by at most 1/decayDivisor, because the wait varies from
+	// one turn in the run queue to the next.
+	decayDivisor = 4
+)
+
+// A SchedulingMonitor estimates the scheduling delay of this process. It has no timer, and measures
+// only while its methods are called, so it costs an idle client nothing.
+//
+// It is safe for concurrent use, and never blocks. A nil SchedulingMonitor reports no delay.
+type SchedulingMonitor struct {
+	yield func()
+
+	mu           sync.Mutex
+	measuring    bool
+	began, ended time.Time // of the latest measurement to begin, and to end
+	estimate     time.Duration
+	peerDelay    time.Duration
+}
+
+// NewSchedulingMonitor returns a monitor that measures the duration of yield. That is
+// runtime.Gosched, which waits in the same queue as a goroutine that the network has woken.
+func NewSchedulingMonitor(yield func()) *SchedulingMonitor {
+	return &SchedulingMonitor{yield: yield}
+}
+
+// Delay returns how long a goroutine of this process has recently waited for a CPU. A measurement
+// counts while it is in progress, so the result rises as soon as a load begins.
+func (m *SchedulingMonitor) Delay() time.Duration {
+	if m == nil {
+		return 0
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.delayLocked()
+}
+
+func (m *SchedulingMonitor) delayLocked() time.Duration {
+	now := time.Now()
+	if m.measuring {
+		return max(m.estimate, min(now.Sub(m.began), MaxSchedulingDelay))
+	}
+	if now.Sub(m.ended) > sampleLifetime {
+		m.estimate = 0
+	}
+	if now.Sub(m.began) >= sampleInterval {
+		m.measuring = true
+		m.began = now
+		go m.measure()
+	}
+	return m.estimate
+}
+
+func (m *SchedulingMonitor) measure() {
+	m.yield()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.measuring = false
+	m.ended = time.Now()
+	sample := min(m.ended.Sub(m.began), MaxSchedulingDelay)
+	m.estimate = max(sample, m.estimate-m.estimate/decayDivisor)
+}
+
+// SetPeerDelay records the scheduling delay of the other members that this one needs for a quorum.
+func (m *SchedulingMonitor) SetPeerDelay(delay time.Duration) {
+	if m == nil {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.peerDelay = min(delay, MaxSchedulingDelay)
+}
+
+// QuorumDelay returns the longer of Delay and the last argument of SetPeerDelay.
+func (m *SchedulingMonitor) QuorumDelay() time.Duration {
+	if m == nil {
+		return 0
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return max(m.delayLocked(), m.peerDelay)
+}
+
+// ElectionTimeout returns the effective election timeout of this process.
+func (m *SchedulingMonitor) ElectionTimeout(configured time.Duration) time.Duration {
+	return EffectiveElectionTimeout(configured, m.QuorumDelay())
+}
+
+// EffectiveElectionTimeout returns the configured timeout, or five times the scheduling delay if
+// that is longer.
+func EffectiveElectionTimeout(configured, delay time.Duration) time.Duration {
+	return max(configured, delaysPerElection*delay)
+}

@@ -1,0 +1,86 @@
+package raftnode
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/lni/dragonboat/v4/raftpb"
+)
+
+// dragonboatTick is the tick interval in Dragonboat's configuration. It is so long that
+// Dragonboat's own ticks play no part; see raftTicker.
+//
+// Each of them sets back the clock of the requests until our next tick. A request that starts in
+// between may time out early, and its caller repeats it as after any timeout.
+const dragonboatTick = 24 * time.Hour
+
+// raftTicker advances the clocks of the replicas, by one tick in each tenth of the effective
+// election timeout; see clock.SchedulingMonitor. Dragonboat's own ticker cannot change its rate.
+//
+// It is safe for concurrent use.
+type raftTicker struct {
+	groups groupTable
+	local  *localDelivery
+	timing timing
+
+	mu      sync.Mutex
+	count   uint64 // of the ticks so far
+	delayed []delayedMessage
+}
+
+type delayedMessage struct {
+	raftpb.Message
+	due uint64 // a value of raftTicker.count
+}
+
+// run delivers ticks until ctx ends. It does not make up for those that it misses while it waits
+// for a CPU, because the messages of that time may not have been read either.
+func (t *raftTicker) run(ctx context.Context) {
+	interval := t.timing.tick()
+	ticker := time.NewTicker(interval)
+	defer ticker.Stop()
+	var elapsed time.Duration // of the current tick
+	var messages []raftpb.Message
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		elapsed += interval
+		if length := t.timing.effective().tick(); elapsed >= length {
+			elapsed %= length
+			messages = t.advance(messages[:0])
+			t.local.deliver(messages...)
+		}
+	}
+}
+
+// advance counts a tick, and appends its messages.
+func (t *raftTicker) advance(messages []raftpb.Message) []raftpb.Message {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.count++
+	for r := range t.groups.replicas {
+		messages = append(messages, newTickMessage(r, t.count))
+	}
+	for len(t.delayed) > 0 && t.delayed[0].due <= t.count {
+		messages = append(messages, t.delayed[0].Message)
+		t.delayed = slices.Delete(t.delayed, 0, 1)
+	}
+	return messages
+}
+
+// reportSnapshot tells r after an election timeout that it has finished sending a snapshot.
+//
+// A leader sends a follower nothing until it has that report, or the follower's response, which may
+// never come. Dragonboat makes the same report, but delays it by ten of its own ticks. A leader
+// starts no further snapshot for the follower meanwhile, which bounds t.delayed.
+func (t *raftTicker) reportSnapshot(r *replica, follower uint64, failed bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	report := newSnapshotStatusMessage(r, follower, failed)
+	t.delayed = append(t.delayed, delayedMessage{Message: report, due: t.count + electionTicks})
+}
