@@ -466,7 +466,7 @@ func (t *tentativeWait) wait(ctx context.Context, g *group) bool {
 	now := g.c.now()
 	if t.giveUpAt == never {
 		t.backoff = wait.Backoff{Base: tentativeBackoff, Limit: g.c.electionTimeout()}
-		t.giveUpAt = now.Add(g.c.electionTimeout())
+		t.giveUpAt = now.Add(g.c.effectiveElectionTimeout())
 	}
 	if now >= t.giveUpAt {
 		return false

@@ -20,6 +20,7 @@ package metrics
 
 import (
 	"errors"
+	"runtime"
 	"slices"
 	"strconv"
 	"sync"
@@ -68,7 +69,7 @@ func New() *Metrics {
 		commits:          histogram("commit_duration_seconds", "Time from first proposing a batch to applying it locally.", durationBuckets),
 		applies:          histogram("apply_duration_seconds", "Part of the commit duration spent applying the batch locally.", durationBuckets),
 		sizes:            histogram("batch_bytes", "Size of committed batches.", prometheus.ExponentialBuckets(64, 4, 8)),
-		delays:           histogram("schedule_delay_seconds", "Lateness of a one-second timer, which indicates process pauses.", durationBuckets),
+		delays:           histogram("schedule_delay_seconds", "Lateness of a one-second timer, plus one wait in Go's run queue. It shows pauses and CPU starvation.", durationBuckets),
 		lateReleases:     counter("late_releases_total", "Leases released after being lost, excluding losses caused by Close."),
 		expiries:         counter("leases_expired_total", "Leases of this process expired by a group leader."),
 		renewals:         counter("renewals_total", "Committed batches that renewed this node's leases in a group."),
@@ -250,6 +251,7 @@ func (m *Metrics) Attach(c *coordinator.Coordinator) {
 			case <-c.Done():
 				return
 			case <-timer.C:
+				runtime.Gosched() // a timer's goroutine may have skipped the run queue
 				m.delays.Observe((time.Since(start) - tick).Seconds())
 			}
 		}

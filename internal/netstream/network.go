@@ -44,6 +44,15 @@ func (tcpNetwork) LookupHost(ctx context.Context, host string) ([]string, error)
 
 type tcpListener struct{ net.Listener }
 
+// Accept implements net.Listener.
+func (l tcpListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return &polledConn{TCPConn: conn.(*net.TCPConn)}, nil
+}
+
 // Close closes the listener and frees its port immediately. Closing the descriptor is not
 // enough: between fork and exec, a child process holds a copy of it,
 // which keeps listening. On systems that cannot shut down a listening socket, the

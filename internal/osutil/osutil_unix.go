@@ -67,3 +67,11 @@ func FileLimit() (uint64, error) {
 // StopListening shuts down a listening socket, including the copies of its
 // descriptor in forked processes. Not all systems support this.
 func StopListening(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) }
+
+// ReadWouldBlock reports whether a nonblocking socket has neither data nor an error to return. It
+// consumes no data.
+func ReadWouldBlock(fd uintptr) bool {
+	var first [1]byte
+	_, _, err := syscall.Recvfrom(int(fd), first[:], syscall.MSG_PEEK)
+	return errors.Is(err, syscall.EAGAIN)
+}

@@ -85,3 +85,6 @@ func FileLimit() (uint64, error) { return 1 << 24, nil }
 
 // StopListening does nothing, because child processes do not inherit Go's sockets.
 func StopListening(uintptr) {}
+
+// ReadWouldBlock reports false, because Go's sockets are in blocking mode on Windows.
+func ReadWouldBlock(uintptr) bool { return false }

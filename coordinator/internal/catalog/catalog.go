@@ -480,6 +480,8 @@ type Report struct {
 	Failed bool `cbor:"25,keyasint,omitzero" json:",omitzero"`
 	// Ephemeral is set if the node's data directory does not outlive its process.
 	Ephemeral bool `cbor:"26,keyasint,omitzero" json:",omitzero"`
+	// Starved is set if the node's goroutines have recently waited long for a CPU.
+	Starved bool `cbor:"34,keyasint,omitzero" json:",omitzero"`
 }
 
 // ReplicaReport describes a running replica.

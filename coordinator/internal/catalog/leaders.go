@@ -75,7 +75,13 @@ type ledSet struct {
 //
 // A member is eligible unless it is draining, or one of its replicas in the set does not work.
 // Such a member could receive only some of the groups, and might have to return them.
+//
+// A set with a starved member is left alone too. A transfer could stop a group for seconds there,
+// which its leases may not be able to spare.
 func (c *Catalog) observe(set ReplicaSet, reports Reports) (s ledSet, ok bool) {
+	if slices.ContainsFunc(set.Nodes, func(node NodeID) bool { return reports[node].Starved }) {
+		return s, false
+	}
 	s.ReplicaSet = set
 	eligible := slices.DeleteFunc(slices.Clone(set.Nodes), func(node NodeID) bool { return reports[node].Draining })
 	led := map[NodeID]int{}

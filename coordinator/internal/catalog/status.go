@@ -131,6 +131,7 @@ func (c *Catalog) Status(reports Reports, waited time.Duration) Status {
 		c.zoneWarnings(),
 		c.recoveryWarnings(reports),
 		c.diskWarnings(reports),
+		c.starvationWarnings(reports),
 		c.sizeWarnings(reports),
 		c.electionTimeoutWarnings(reports),
 		c.policyWarnings(reports),
@@ -222,6 +223,28 @@ func (c *Catalog) electionTimeoutWarnings(reports Reports) []string {
 		}
 	}
 	return nil
+}
+
+// StarvationRemedy says what to do about a process that is starved of CPU time.
+const StarvationRemedy = `run fewer goroutines that compute at once, or see "Starved processes" in docs/runbooks.md`
+
+// starvationWarnings names the running members and spares that are starved of CPU time.
+func (c *Catalog) starvationWarnings(reports Reports) []string {
+	var labels []string
+	for _, m := range slices.Concat(c.Members, c.spares(reports)) {
+		if reports.Running(m) && reports[m.ID].Starved {
+			labels = append(labels, m.Label())
+		}
+	}
+	if len(labels) == 0 {
+		return nil
+	}
+	d := Diagnosis{
+		Problem:  "starved of CPU time: " + strings.Join(labels, ", "),
+		Effect:   "locks and failovers are slow, and leases can be lost if the load grows or a member fails",
+		NextStep: StarvationRemedy,
+	}
+	return []string{d.String()}
 }
 
 // policyWarnings names the running members and spares that cannot load their policy file, and two

@@ -251,18 +251,11 @@ func (b *Batcher) ForgetRoundTrip() { b.roundTrip = 0 }
 //  2. Each session sends a batch every 2 ms, with one command each.
 //  3. The leader writes more bytes for the same commands, and commits take longer still.
 func (b *Batcher) RoomAt(now clock.Instant) (clock.Instant, bool) {
-	if n := len(b.inflight); n > 0 && b.closeFrom != 0 && b.inflight[n-1].Number >= b.closeFrom {
-		return 0, false // see Add
+	if !b.HasRoomForRenewal() {
+		return 0, false
 	}
 	if len(b.inflight) < BaseInflight {
 		return math.MinInt64, true
-	}
-	bytes := 0
-	for _, f := range b.inflight {
-		bytes += len(f.Data)
-	}
-	if len(b.inflight) >= MaxInflight || bytes >= maxLightBytes {
-		return 0, false
 	}
 	oldest := b.inflight[0]
 	newest := b.inflight[len(b.inflight)-1]
@@ -270,6 +263,26 @@ func (b *Batcher) RoomAt(now clock.Instant) (clock.Instant, bool) {
 	at := newest.FirstSend.Add(spacing)
 	late := oldest.FirstSend.Add(b.roundTrip + b.roundTrip/2)
 	return at, max(now, at) <= late
+}
+
+// HasRoomForRenewal reports whether a batch may be sent because a renewal is due. Unlike RoomAt, it
+// does not ask whether the group is late. With a TTL of 15 seconds, this could happen otherwise:
+//
+//  1. The members are starved of CPU time, and a commit takes 7 seconds.
+//  2. A session sends BaseInflight batches at once. Its renewal is due 3.75 seconds later.
+//  3. The renewal waits for those batches, and is confirmed at second 14. The leases ended at 13.5.
+func (b *Batcher) HasRoomForRenewal() bool {
+	if n := len(b.inflight); n > 0 && b.closeFrom != 0 && b.inflight[n-1].Number >= b.closeFrom {
+		return false // see Add
+	}
+	if len(b.inflight) < BaseInflight {
+		return true
+	}
+	bytes := 0
+	for _, f := range b.inflight {
+		bytes += len(f.Data)
+	}
+	return len(b.inflight) < MaxInflight && bytes < maxLightBytes
 }
 
 // HasRoom reports whether another batch may be sent at now.

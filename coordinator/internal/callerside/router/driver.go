@@ -17,16 +17,16 @@ import (
 func (rt *Route) input(fn func(*selector, time.Time)) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	rt.selector.election = rt.r.electionTimeout()
+	rt.selector.extendTo(rt.ElectionTimeout())
 	fn(&rt.selector, time.Now())
 	if !rt.selector.atRest() {
 		wait.Notify(rt.wake)
 	}
 }
 
-// electionTimeout returns the effective election timeout; see clock.SchedulingMonitor.
-func (r *Router) electionTimeout() time.Duration {
-	return r.cfg.Scheduling.ElectionTimeout(r.cluster.ElectionTimeout)
+// ElectionTimeout returns the effective election timeout; see clock.SchedulingMonitor.
+func (rt *Route) ElectionTimeout() time.Duration {
+	return rt.r.cfg.Scheduling.ElectionTimeout(rt.r.cluster.ElectionTimeout)
 }
 
 // run is the route's goroutine. It steps the selector and performs its actions.
@@ -37,7 +37,7 @@ func (rt *Route) run() {
 		rt.useReplacement()
 		v := rt.observe()
 		rt.mu.Lock()
-		rt.selector.election = rt.r.electionTimeout()
+		rt.selector.extendTo(rt.ElectionTimeout())
 		a := rt.selector.step(time.Now(), v)
 		rt.mu.Unlock()
 
@@ -141,7 +141,7 @@ func (rt *Route) checkUntilPassed(ctx context.Context, id statemachine.NodeID, r
 	election := rt.r.cluster.ElectionTimeout
 	pause := wait.Backoff{Base: election / retriesPerElection, Limit: election}
 	for ctx.Err() == nil {
-		attempt, cancel := context.WithTimeout(ctx, protocol.ResponseTimeout(rt.r.electionTimeout()))
+		attempt, cancel := context.WithTimeout(ctx, protocol.ResponseTimeout(rt.ElectionTimeout()))
 		m, err := rt.r.reach(attempt, id)
 		if err == nil {
 			_, err = rt.query(attempt, target{m, id}, protocol.Query{Linearizable: true})

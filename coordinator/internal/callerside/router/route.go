@@ -263,7 +263,7 @@ func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Conte
 		current := rt.current.Load()
 		attempt, cancel := context.WithCancel(ctx)
 		stop := context.AfterFunc(current.ctx, cancel)
-		slow := time.AfterFunc(rt.r.electionTimeout(), func() { rt.input((*selector).suspect) })
+		slow := time.AfterFunc(rt.ElectionTimeout(), func() { rt.input((*selector).suspect) })
 		if mayBlock {
 			slow.Stop()
 			wait.Notify(rt.wake) // to schedule the checks

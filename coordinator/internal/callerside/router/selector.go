@@ -85,8 +85,9 @@ type actions struct {
 // reads no clock. The driver reports inputs, and then calls step. It is not safe for concurrent
 // use.
 type selector struct {
-	election time.Duration // the operator's statement of how long a healthy member can take to respond
-	jitter   float64       // in [0, 1); random, but the same for all routes of a process
+	election  time.Duration // the operator's statement of how long a healthy member can take to respond
+	extension time.Duration // by which the effective election timeout exceeds that
+	jitter    float64       // in [0, 1); random, but the same for all routes of a process
 
 	// What waits for the member. The driver counts the reads and watches.
 	demand         demand
@@ -147,7 +148,13 @@ const (
 	renewalsPerStandby = 5
 )
 
-func (s *selector) elections(n float64) time.Duration { return time.Duration(n * float64(s.election)) }
+// extendTo reports the effective election timeout.
+func (s *selector) extendTo(effective time.Duration) { s.extension = effective - s.election }
+
+// elections returns n effective election timeouts.
+func (s *selector) elections(n float64) time.Duration {
+	return time.Duration(n * float64(s.election+s.extension))
+}
 
 func (s *selector) callWaits() bool { return s.demand == demandCall || s.reads > 0 }
 
@@ -170,7 +177,7 @@ func (s *selector) enter(now time.Time, next state) {
 	s.out.stopChecks = s.out.stopChecks || len(s.checks.started) > 0
 	s.state = next
 	s.since = now
-	s.checks = checkSet{started: map[statemachine.NodeID]time.Time{}, unreadyAt: now.Add(protocol.ResponseTimeout(s.election))}
+	s.checks = checkSet{started: map[statemachine.NodeID]time.Time{}, unreadyAt: now.Add(protocol.ResponseTimeout(s.elections(1)))}
 }
 
 // activate reports that the process needs the group.
@@ -214,8 +221,12 @@ func (s *selector) propose(now time.Time, send session.Send) bool {
 	if canWait && !s.view.isMember && waited < s.withinLease(now, s.elections(maxPatience)) {
 		return false
 	}
-	s.suspect(now)
-	s.checks.late = true
+	// An attempt lasts at most an eighth of the TTL. In a starved cluster, a commit can take longer
+	// through any member, and a switch would only add two more messages to each.
+	if waited >= s.withinLease(now, s.extension) {
+		s.suspect(now)
+		s.checks.late = true
+	}
 	return true
 }
 
@@ -276,9 +287,9 @@ func (s *selector) passed(now time.Time, id statemachine.NodeID, r rank) {
 	if s.checks.late && slow && s.checks.bestRank == rankNone && !s.view.isMember {
 		s.busyUntil = now.Add(s.elections(busyTime))
 	}
-	wait := min(max(now.Sub(started), s.elections(grace)), s.election)
+	wait := min(max(now.Sub(started), s.elections(grace)), s.elections(1))
 	if r == rankLowDisk {
-		wait = s.election
+		wait = s.elections(1)
 	}
 	if r > s.checks.bestRank {
 		s.checks.best = id
@@ -366,7 +377,7 @@ func (s *selector) stepSteady(now time.Time) {
 	// replica sees no more changes, and the watch would wait forever without any timeout.
 	if s.watches > 0 && s.due(now, s.since.Add(s.elections(watchInterval))) {
 		s.enter(now, stateSearching)
-		s.checks.keepUntil = now.Add(s.election) // nothing suggests a fault
+		s.checks.keepUntil = now.Add(s.elections(1)) // nothing suggests a fault
 		return
 	}
 	if s.rank == rankStable && s.preferred() == s.view.current.id {
@@ -430,7 +441,7 @@ func (s *selector) stepSearching(now time.Time) {
 	}
 	if s.due(now, s.checks.unreadyAt) { // repeats, because a read can make the route ready meanwhile
 		s.out.unready = true
-		s.checks.unreadyAt = now.Add(protocol.ResponseTimeout(s.election))
+		s.checks.unreadyAt = now.Add(protocol.ResponseTimeout(s.elections(1)))
 		s.stepAt(s.checks.unreadyAt)
 	}
 	if s.checks.bestRank == rankStable {

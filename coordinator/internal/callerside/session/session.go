@@ -277,9 +277,13 @@ func (s *Session) Unconfirmed() int {
 // Proposing reports whether a batch or an OpenSession is in flight.
 func (s *Session) Proposing() bool { return s.open != nil || !s.Settled() }
 
+// SetAttempt changes Config.Attempt for the attempts that follow.
+func (s *Session) SetAttempt(attempt time.Duration) { s.cfg.Attempt = attempt }
+
 // HasBatch reports whether Flush would send a new batch.
 func (s *Session) HasBatch(now clock.Instant) bool {
-	return !s.stopped && s.ID() != 0 && s.batcher.HasRoom(now) && s.needsBatch(now)
+	hasRoom := s.batcher.HasRoom(now) || s.renewalDue(now) && s.batcher.HasRoomForRenewal()
+	return !s.stopped && s.ID() != 0 && hasRoom && s.needsBatch(now)
 }
 
 // inflight returns the proposals whose outcome is unknown.
@@ -417,10 +421,10 @@ func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
 	// Flush cannot send a renewal while the session is stalled or has too many batches in
 	// flight. The renewal then stays due. If Next returned its time, the driver would call Flush
 	// in a busy loop.
-	roomAt, hasRoom := s.batcher.RoomAt(now)
-	if due, active := s.keepalive.RenewAt(); active && hasRoom && !s.stalled(now) {
-		next = min(next, max(now, due, roomAt))
+	if due, active := s.keepalive.RenewAt(); active && s.batcher.HasRoomForRenewal() && !s.stalled(now) {
+		next = min(next, max(now, due))
 	}
+	roomAt, hasRoom := s.batcher.RoomAt(now)
 	if hasRoom && roomAt > now && s.needsBatch(now) && (!ok || roomAt < next) {
 		next, ok = roomAt, true
 	}

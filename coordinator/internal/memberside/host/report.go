@@ -90,6 +90,7 @@ func (rp *reporter) report() catalog.Report {
 		BuildVersion:    protocol.BuildVersion(),
 		Draining:        rp.closing.Load() || diskErr != nil || slow,
 		Slow:            slow,
+		Starved:         node.Starved(),
 		Disk:            node.DiskLevel(),
 		WasCorrupt:      s.Discarded == datadir.Corrupt,
 		PolicyDigest:    policies.Digest,

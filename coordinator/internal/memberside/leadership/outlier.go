@@ -77,10 +77,11 @@ type peerLatency struct {
 
 // OutlierDetector holds the state of one member. It is not safe for concurrent use.
 type OutlierDetector struct {
-	election time.Duration
-	peers    map[statemachine.NodeID]peerLatency
-	interval int
-	recent   [sampleIntervals]time.Duration
+	election  time.Duration
+	peers     map[statemachine.NodeID]peerLatency
+	tolerated time.Duration // see Tolerate
+	interval  int
+	recent    [sampleIntervals]time.Duration
 
 	slow      bool
 	score     int // see penalty; the member becomes slow at slowScore; 0 while slow
@@ -112,6 +113,13 @@ func (d *OutlierDetector) SetRoundTrip(to statemachine.NodeID, roundTrip time.Du
 	}
 }
 
+// Tolerate sets a latency up to which no interval is bad, because the peers are starved of CPU time.
+//
+// Suppose that leader A and follower B are starved, and C is idle. A is much slower than half of
+// its peers. But every quorum has A or B, so another leader would gain little, and the transfer
+// would stop the group for seconds.
+func (d *OutlierDetector) Tolerate(latency time.Duration) { d.tolerated = latency }
+
 // Undecided reports whether the member has had recent bad intervals but is not slow yet, or good
 // intervals but is still slow. The caller should then cause further intervals, even if the cluster
 // is idle. Otherwise a slow leader with few requests would delay five of them before it stepped
@@ -142,6 +150,9 @@ func (d *OutlierDetector) EndInterval(local time.Duration) (network time.Duratio
 
 // isBad reports whether an interval with this latency is bad, as the package comment defines it.
 func (d *OutlierDetector) isBad(latency time.Duration) bool {
+	if latency <= d.tolerated {
+		return false
+	}
 	if d.slow {
 		// A member whose latency is close to the threshold would otherwise alternate between
 		// the states. To recover, it must be below two thirds of the threshold.

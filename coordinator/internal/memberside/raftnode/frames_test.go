@@ -30,7 +30,7 @@ func frameLine[M SideMessage](t *testing.T, name string, message M) string {
 func TestGolden_SideMessages(t *testing.T) {
 	route := Route{11, 12, 13}
 	lines := []string{
-		frameLine(t, "ping", PingMessage{21, 22, 23, true, 24, false, false}),
+		frameLine(t, "ping", PingMessage{21, 22, 23, true, 24, false, false, 25}),
 		frameLine(t, "idle ping", PingMessage{Idle: true}),
 		frameLine(t, "slow ping", PingMessage{Slow: true}),
 		frameLine(t, "suspicion", SuspicionMessage{route, 21, 22, 23, 24, true}),

@@ -20,6 +20,8 @@ type leaderView struct {
 	last    leadership.Leader // the latest known leader, even if current has none
 	elected chan struct{}     // closed and replaced when a leader becomes known
 
+	respondedAt time.Time // see recordResponse
+
 	resigned       bool   // set by Node.RefuseLeadership
 	timeoutNowTerm uint64 // term of the last accepted TimeoutNow
 	timeoutNowAt   time.Time
@@ -89,6 +91,33 @@ func (v *leaderView) acceptTimeoutNow(term uint64) bool {
 	v.timeoutNowTerm = term
 	v.timeoutNowAt = time.Now()
 	return true
+}
+
+// recordResponse records that another replica has answered a heartbeat of term.
+func (v *leaderView) recordResponse(term uint64) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if term == v.current.Term {
+		v.respondedAt = time.Now()
+	}
+}
+
+// steppedDownEarly reports whether the replica has given up the leadership of its current term for
+// lack of a quorum, although a follower has responded within maxAge. It should then campaign at once.
+// Otherwise:
+//
+//  1. Leader A is idle, and a load begins on B and C. For over a second, they send neither a
+//     response nor the ping that would extend A's election timeout. A steps down.
+//  2. The responses and the pings arrive. All three now have an election timeout of five seconds.
+//  3. Nobody campaigns for five to ten seconds, and the leases end.
+//
+// The campaign skips PreVote, but deposes no leader. It is for the next term, and any other leader
+// has at least that term.
+func (v *leaderView) steppedDownEarly(maxAge time.Duration) (term uint64, ok bool) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	steppedDown := !v.leads && v.last.ID == v.self && v.last.Term == v.current.Term
+	return v.current.Term, steppedDown && time.Since(v.respondedAt) < maxAge
 }
 
 // campaigning reports whether a TimeoutNow that was accepted less than maxAge ago

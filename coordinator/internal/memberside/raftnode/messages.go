@@ -441,7 +441,14 @@ func (mr *messageRules) recordResponse(m *raftpb.Message) {
 	if m.Type != raftpb.ReplicateResp && m.Type != raftpb.HeartbeatResp {
 		return
 	}
-	if r := mr.groups.find(m.ShardID, m.To); r != nil && r.lag.observe(catalog.ReplicaID(m.From), m) {
+	r := mr.groups.find(m.ShardID, m.To)
+	if r == nil {
+		return
+	}
+	if m.Type == raftpb.HeartbeatResp {
+		r.leader.recordResponse(m.Term)
+	}
+	if r.lag.observe(catalog.ReplicaID(m.From), m) {
 		r.onChange()
 	}
 }
@@ -668,7 +675,8 @@ func newUnreachableMessage(r *replica, peer uint64) raftpb.Message {
 
 // newTimeoutNowMessage returns the message with which the leader of term makes a replica
 // campaign at once. A leader sends it to repeat a transfer,
-// and a follower delivers it to itself on behalf of a dead leader.
+// and a follower delivers it to itself on behalf of a dead leader. So does a leader that has
+// stepped down too early.
 //
 // Dragonboat ignores the message once the recipient has a higher term. It would obey a
 // message without a term at any time, and depose a leader that has won meanwhile.

@@ -21,17 +21,18 @@ import (
 // Transfer, TransferSlack, StepDown, SetPeerDown and the status methods accept one, and act
 // as on a Node without replicas.
 type Node struct {
-	cfg       Config
-	groups    groupTable
-	health    *health
-	engine    *engine
-	senders   *senders
-	manager   *replicaManager
-	transfers *transferrer
-	failover  *failoverLoop
-	disk      *diskMonitor
-	steps     *stepWorkerMonitor
-	writes    *writeMonitor
+	cfg        Config
+	groups     groupTable
+	health     *health
+	engine     *engine
+	senders    *senders
+	manager    *replicaManager
+	transfers  *transferrer
+	failover   *failoverLoop
+	disk       *diskMonitor
+	steps      *stepWorkerMonitor
+	writes     *writeMonitor
+	starvation *starvationMonitor
 
 	workers      sync.WaitGroup // goroutines that end with engine.ctx
 	removeLogger func()
@@ -79,6 +80,7 @@ func Open(cfg Config) (*Node, error) {
 		cfg:          cfg,
 		groups:       newGroupTable(cfg),
 		health:       newHealth(cfg),
+		starvation:   &starvationMonitor{cfg: cfg},
 		removeLogger: addLogger(cfg.Logger),
 	}
 	if err := n.open(); err != nil {
@@ -154,7 +156,7 @@ func (n *Node) open() error {
 	n.workers.Go(func() { watcher.run(ctx) })
 	n.workers.Go(func() { n.failover.run(ctx) })
 	n.workers.Go(func() { limiter.run(ctx) })
-	n.workers.Go(func() { rules.pinger.run(ctx, latency) })
+	n.workers.Go(func() { rules.pinger.run(ctx, latency, n.starvation) })
 	return nil
 }
 

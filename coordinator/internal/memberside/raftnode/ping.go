@@ -78,8 +78,8 @@ func newPinger(cfg Config, groups groupTable, senders *senders, silent chan<- st
 	}
 }
 
-// run sends pings, finds silent peers and drives latency until ctx ends.
-func (p *pinger) run(ctx context.Context, latency *latencyMonitor) {
+// run sends pings, finds silent peers and drives the two monitors until ctx ends.
+func (p *pinger) run(ctx context.Context, latency *latencyMonitor, starvation *starvationMonitor) {
 	interval := protocol.PingInterval(p.election)
 	nextPing := time.Now()
 	nextCleanup := nextPing
@@ -98,8 +98,11 @@ func (p *pinger) run(ctx context.Context, latency *latencyMonitor) {
 		now := time.Now()
 		late := now.Sub(due)
 		peers := p.groups.peers()
+		withSelf, withoutSelf := p.peerDelays(now)
+		p.scheduling.SetPeerDelay(withSelf)
+		latency.detector.Tolerate(clock.EffectiveElectionTimeout(0, withoutSelf))
 		latency.step(now, late)
-		p.scheduling.SetPeerDelay(p.peerDelay(now))
+		starvation.step(now, p.scheduling.Delay())
 		nextCheck := p.findSilent(peers, now, late)
 		hearsActivePeer := !nextCheck.IsZero()
 		idle := len(peers) <= maxIdlePeers && hearsActivePeer && !latency.measuring && !p.groups.leadsAny()
@@ -226,13 +229,14 @@ func (p *pinger) receive(from statemachine.NodeID, ping PingMessage) {
 	peer.delayExpires = peer.arrived.Add(lifetime)
 }
 
-// peerDelay returns the scheduling delay of the peers that this node needs for a quorum. That is
-// the lower median of those that still send pings.
+// peerDelays returns the scheduling delay of the slowest peer in the fastest quorum with this node,
+// and in the fastest one without it. Those are the lower and upper medians of the peers that still
+// send pings.
 //
-// A node's own delay would not do. Suppose that leader A is idle, and B and C are starved. A would
-// step down for lack of responses, and would be too impatient to be elected again. The longest
-// delay would not do either: if only A is starved, B and C must replace it as fast as a dead leader.
-func (p *pinger) peerDelay(now time.Time) time.Duration {
+// The first extends the election timeout. The node's own delay would not suffice: if leader A is
+// idle, and B and C are starved, A would step down for lack of responses. The longest delay would
+// be too much: if only A is starved, B and C must replace it as fast as a frozen leader.
+func (p *pinger) peerDelays(now time.Time) (withSelf, withoutSelf time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var delays []time.Duration
@@ -242,10 +246,10 @@ func (p *pinger) peerDelay(now time.Time) time.Duration {
 		}
 	}
 	if len(delays) == 0 {
-		return 0
+		return 0, 0
 	}
 	slices.Sort(delays)
-	return delays[(len(delays)-1)/2]
+	return delays[(len(delays)-1)/2], delays[len(delays)/2]
 }
 
 // silentSince returns when a peer was found silent, or the zero time if it is not silent.

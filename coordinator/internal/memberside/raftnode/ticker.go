@@ -63,8 +63,12 @@ func (t *raftTicker) advance(messages []raftpb.Message) []raftpb.Message {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.count++
+	recently := t.timing.effective().election / 2
 	for r := range t.groups.replicas {
 		messages = append(messages, newTickMessage(r, t.count))
+		if term, early := r.leader.steppedDownEarly(recently); early && r.leader.acceptTimeoutNow(term) {
+			messages = append(messages, newTimeoutNowMessage(uint64(r.group), uint64(r.id), uint64(r.id), term))
+		}
 	}
 	for len(t.delayed) > 0 && t.delayed[0].due <= t.count {
 		messages = append(messages, t.delayed[0].Message)

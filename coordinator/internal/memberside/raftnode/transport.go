@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/lni/dragonboat/v4/config"
 	"github.com/lni/dragonboat/v4/raftio"
@@ -39,6 +40,13 @@ func (c Config) sendFrame(stream *netstream.Stream, address, service string, fra
 	}
 	return stream.Send(frame)
 }
+
+// minPolledDelay is the scheduling delay above which polling a stream saves more time than it adds.
+const minPolledDelay = 2 * time.Millisecond
+
+// isBusy reports whether the streams from peers should be polled; see netstream.Stream.PollWhile. A
+// commit takes up to four messages, and each would otherwise wait for a whole scheduling delay.
+func (c Config) isBusy() bool { return c.Scheduling.Delay() > minPolledDelay }
 
 // raftTransport implements Dragonboat's transport on a Network. It is also its own
 // factory, so that it exists before the NodeHost does.
@@ -81,7 +89,7 @@ var (
 // Create implements config.TransportFactory. Dragonboat calls it once, before Start.
 func (t *raftTransport) Create(host config.NodeHostConfig, messages raftio.MessageHandler, chunks raftio.ChunkHandler) raftio.ITransport {
 	*t.rules.local = localDelivery{deployment: host.GetDeploymentID(), handler: messages}
-	t.inbound = &inbound{rules: t.rules, chunks: chunks, failure: t.failure}
+	t.inbound = &inbound{rules: t.rules, chunks: chunks, failure: t.failure, busy: t.senders.cfg.isBusy}
 	return t
 }
 
@@ -180,6 +188,7 @@ type inbound struct {
 	rules   *messageRules
 	chunks  raftio.ChunkHandler
 	failure *failure
+	busy    func() bool // see Config.isBusy
 }
 
 var errInvalidMessage = errors.New("raftnode: invalid message")
@@ -191,6 +200,7 @@ func (i *inbound) receive(stream *netstream.Stream, service string, frame []byte
 	if service == protocol.ServiceSnapshot {
 		return i.receiveChunk(stream.Peer(), frame, stream.Send)
 	}
+	stream.PollWhile(i.busy)
 	i.rules.pinger.recordFrame(stream)
 	return i.receiveMessages(stream.Peer(), frame)
 }
