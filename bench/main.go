@@ -111,12 +111,15 @@ func parse(args []string) (settings, error) {
 	flags.StringVar(&previous, "previous", "", "an earlier build of this program, to compare with on these workloads: "+strings.Join(previousFamilies, ", "))
 	flags.IntVar(&s.rounds, "rounds", 20, "number of rounds of the workloads that take short turns")
 	flags.IntVar(&s.longRounds, "long-rounds", 3, "number of rounds of the failure, flood and contention workloads")
-	flags.Uint64Var(&s.seed, "seed", 0, "seed for the order of the turns (default random)")
+	flags.Uint64Var(&s.seed, "seed", 0, "seed for the order of the turns and the periods of intermittent loads (default random)")
 	flags.DurationVar(&s.trial.Duration, "for", 300*time.Millisecond, "measurement time of a short turn")
 	flags.DurationVar(&s.trial.Warmup, "warm", 100*time.Millisecond, "warm-up time of a short turn")
 	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring an idle cluster or a fixed load")
 	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of an idle cluster or a fixed load")
 	flags.DurationVar(&s.trial.Flood, "flood", 6*time.Second, "measurement time of a turn of the noisy workloads")
+	flags.DurationVar(&s.trial.BusyDuration, "busy-for", 0, "measurement time of a busy workload (default 4s, or one TTL with 100 goroutines or more)")
+	flags.DurationVar(&s.trial.BusyTTL, "busy-ttl", driver.TTL, "TTL of the leases in the busy workloads")
+	flags.IntVar(&s.trial.BusyProcs, "busy-procs", 0, "GOMAXPROCS of the applications in the busy workloads (default 2, or 1 in busy-30pct and its control)")
 	flags.DurationVar(&s.syncDelay, "sync-delay", 0, "time to add to every fsync and fdatasync of every system, as on a network disk; 1ns is the control, which intercepts the calls without delaying them")
 	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases and list workloads")
 	flags.IntVar(&s.trial.Holders, "holders", 4000, "upper limit on the number of clients of any workload that holds one lease on each")
@@ -133,10 +136,14 @@ func parse(args []string) (settings, error) {
 	if min(s.rounds, s.longRounds) < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Flood) <= 0 || min(s.trial.Leases, s.trial.Holders) < 1 {
 		return s, errors.New("-rounds, -long-rounds, -for, -flood, -idle, -leases and -holders must be positive; -warm and -settle must not be negative")
 	}
+	if s.trial.BusyTTL <= 0 || s.trial.BusyDuration < 0 || s.trial.BusyProcs < 0 {
+		return s, errors.New("-busy-ttl must be positive; -busy-for and -busy-procs must not be negative")
+	}
 	s.command = command(flags)
 	if s.seed == 0 {
 		s.seed = rand.Uint64()
 	}
+	s.trial.Seed = s.seed
 	var err error
 	if s.workloads, err = suite.Select(only); err != nil {
 		return s, err

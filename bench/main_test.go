@@ -12,6 +12,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/loadgen"
 	"github.com/palisade-go/palisade/bench/process"
 
 	"github.com/palisade-go/palisade/bench/suite"
@@ -28,9 +29,9 @@ func TestMain(m *testing.M) {
 func TestParse_Defaults(t *testing.T) {
 	s, err := parse(nil)
 	require.NoError(t, err)
-	require.Equal(t, []string{"palisade", "clients", "groups-1", "groups-8", "etcd", "zookeeper", "redis", "postgres", "floor"}, systemNames())
+	require.Equal(t, []string{"palisade", "clients", "groups-1", "groups-8", "etcd", "zookeeper", "redis", "postgres", "floor", "none"}, systemNames())
 	require.Len(t, s.systems, 8)
-	require.Len(t, s.baselines, 1)
+	require.Len(t, s.baselines, 2)
 	require.NotEmpty(t, s.workloads)
 	require.Equal(t, 20, s.rounds)
 	require.Equal(t, 300*time.Millisecond, s.trial.Duration)
@@ -158,6 +159,30 @@ func TestBench_Clients(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, profiles, 4*driver.Members, "four clusters")
 	require.FileExists(t, filepath.Join(out, "transfer.svg"))
+}
+
+// TestBench_Busy checks that the load occupies the processors of each system's applications.
+func TestBench_Busy(t *testing.T) {
+	testutil.Integration(t)
+	out := t.TempDir()
+	require.NoError(t, bench(t.Context(), []string{
+		"-peers", "palisade,clients,etcd,none", "-only", "busy-8", "-busy-for", "1s", "-dir", diskDir(t), "-out", out,
+	}))
+	var results Results
+	text, err := os.ReadFile(filepath.Join(out, "results.json"))
+	require.NoError(t, err)
+	require.NoError(t, json.Unmarshal(text, &results))
+	summary := func(system string, m suite.Metric) loadgen.Summary { return results.Summary("busy-8", system, m.Name) }
+	for _, system := range []string{"palisade", "clients", "etcd", "none"} {
+		require.Greater(t, summary(system, suite.Utilization).Median, 60.0, system)
+		require.Greater(t, summary(system, suite.RequestP99).Median, 10.0, "%s: one time slice", system)
+		if system != "none" {
+			require.Positive(t, summary(system, suite.AcquireP50).Median, system)
+			require.Zero(t, summary(system, suite.FailedPairs).Median, system)
+			require.Zero(t, summary(system, suite.LeasesLost).Median, system)
+			require.Equal(t, 1, summary(system, suite.Elections).Rounds, system)
+		}
+	}
 }
 
 // TestBench_Fenced checks that each kind of protection runs on a real server.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 )
@@ -10,6 +11,8 @@ const (
 	progressInterval = 10 * time.Second
 	// typicalLongTurn is the time that a turn of a Long workload is assumed to take.
 	typicalLongTurn = 5 * time.Second
+	// typicalBusyTurn is the same for a busy workload.
+	typicalBusyTurn = 10 * time.Second
 )
 
 // logProgress prints the progress before a turn, unless it has done so recently.
@@ -43,6 +46,8 @@ func (r *run) estimateTurn(m *measurement) time.Duration {
 	switch {
 	case m.turns > 0:
 		return m.elapsed / time.Duration(m.turns)
+	case m.workload.Family() == "busy":
+		return cmp.Or(r.trial.BusyDuration, typicalBusyTurn)
 	case m.workload.Exclusive:
 		return r.trial.Settle + r.trial.Idle
 	case m.workload.Long:

@@ -185,7 +185,20 @@ var targets = slices.Concat([]target{
 
 	// ReleaseAsync
 	{text: "throughput: async-1 / own-1", value: rate("async-1", palisade), by: rate("own-1", palisade), limit: 1.5, atLeast: true},
-}, contentionTargets(), noisyTargets())
+}, contentionTargets(), noisyTargets(), busyTargets())
+
+// busyTargets returns the targets of the busy workloads. The optional ones test only the leases.
+func busyTargets() []target {
+	var list []target
+	for _, w := range suite.BusyWorkloads() {
+		list = append(list, target{text: w.Name + ": leases lost", value: series{w.Name, palisade, suite.LeasesLost}, limit: 0})
+		if !w.Optional {
+			etcd := series{w.Name, "etcd", suite.AcquireP50}
+			list = append(list, target{text: w.Name + ": acquire p50 / etcd", value: latency(w.Name), by: etcd, limit: 1.5})
+		}
+	}
+	return list
+}
 
 // contentionTargets returns the targets of the transfer and hot workloads.
 func contentionTargets() []target {

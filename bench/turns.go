@@ -89,7 +89,7 @@ func (r *run) planComparisons(systems []driver.Driver) []comparison {
 
 // previousFamilies are the workloads that an earlier build runs. The others also use this build's
 // clients.
-var previousFamilies = []string{"own", "one", "many", "hold", "tls", "async", "holder", "leader", "frozen", "bandwidth", "delay", "idle"}
+var previousFamilies = []string{"own", "one", "many", "hold", "tls", "async", "holder", "leader", "frozen", "bandwidth", "delay", "idle", "busy"}
 
 // planMeasurements returns a measurement of w for each system and baseline that runs it.
 func (r *run) planMeasurements(w suite.Workload, systems []driver.Driver) []*measurement {

@@ -27,9 +27,10 @@ type Driver interface {
 // Roles returns the services that this program can run as a child process.
 func Roles() map[string]func() process.Service {
 	return map[string]func() process.Service{
-		palisadeRole: newPalisadeNode,
-		floorRole:    newFloorNode,
-		etcdRole:     newEtcdServer,
+		palisadeRole:    newPalisadeNode,
+		floorRole:       newFloorNode,
+		etcdRole:        newEtcdServer,
+		applicationRole: func() process.Service { return &applicationService{} },
 		floodRole: func() process.Service {
 			return newFloodService(map[string]floodDialer{"clients": dialPalisadeFlood, "etcd": dialEtcdFlood})
 		},

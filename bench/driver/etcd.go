@@ -52,6 +52,8 @@ type etcdCluster struct {
 	servers [Members]*process.Process
 	clients [Members]*clientv3.Client
 	pools   [Members]*loadgen.Pool
+
+	applications []*process.Process
 }
 
 // Open implements Driver.
@@ -125,6 +127,11 @@ func (c *etcdCluster) join(ctx context.Context, i int, existing bool) error {
 	return c.servers[i].Call(ctx, "Open", args, &process.Empty{})
 }
 
+// endpoints returns the client URLs as a comma-separated list.
+func (c *etcdCluster) endpoints() string {
+	return strings.Join([]string{c.url(0), c.url(1), c.url(2)}, ",")
+}
+
 func (c *etcdCluster) peerURL(i int) string { return c.url(Members + i) }
 
 func (c *etcdCluster) url(port int) string {
@@ -163,10 +170,16 @@ func (c *etcdCluster) PIDs() []int { return process.PIDs(c.servers[:]) }
 // Close implements Cluster.
 func (c *etcdCluster) Close() error {
 	defer c.ports.Free()
-	errs := []error{loadgen.CloseAll(c.pools[:])}
+	errs := []error{loadgen.CloseAll(c.pools[:]), process.StopAll(c.applications, syscall.SIGTERM)}
 	for _, client := range c.clients {
 		if client != nil {
 			errs = append(errs, client.Close())
+		}
+	}
+	if c.applications != nil {
+		// Each busy workload has its own cluster, whose clean shutdown would outlast most turns.
+		for _, server := range c.servers {
+			errs = append(errs, server.Kill())
 		}
 	}
 	return errors.Join(append(errs, process.StopAll(c.servers[:], syscall.SIGTERM))...)
@@ -213,6 +226,30 @@ func (c *etcdCluster) RestartMember(ctx context.Context, i int) error {
 func (c *etcdCluster) Hold(ctx context.Context, key string, ttl time.Duration) (Holder, error) {
 	lock := HolderArgs{System: Etcd{}.Name(), Address: c.ports.Address(0), Key: key, TTL: ttl}
 	return startHolder(ctx, c.dir, lock, c.pools[1])
+}
+
+// Applications implements ApplicationHost. Each application knows all members.
+func (c *etcdCluster) Applications(ctx context.Context) (_ []*process.Process, err error) {
+	c.applications, err = startApplications(c.dir)
+	for _, p := range c.applications {
+		err = errors.Join(err, p.Call(ctx, "ConnectEtcd", c.endpoints(), &process.Empty{}))
+	}
+	return c.applications, err
+}
+
+// Terms implements ApplicationHost.
+func (c *etcdCluster) Terms(ctx context.Context) ([]uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, etcdStatusTimeout)
+	defer cancel()
+	var highest uint64
+	for i, client := range c.clients {
+		status, err := client.Status(ctx, c.ports.Address(i))
+		if err != nil {
+			return nil, err
+		}
+		highest = max(highest, status.RaftTerm)
+	}
+	return []uint64{highest}, nil
 }
 
 // etcdRole is the child process role of a member.

@@ -3,7 +3,6 @@ package driver
 import (
 	"context"
 	"errors"
-	"strings"
 	"sync"
 	"time"
 
@@ -62,7 +61,7 @@ func dialEtcdFlood(_ context.Context, cfg FloodConfig, n int) (floodClient, erro
 
 // NewClient implements ClientServer.
 func (c *etcdCluster) NewClient(context.Context) (Client, error) {
-	client, err := newEtcdClient(strings.Join([]string{c.url(0), c.url(1), c.url(2)}, ","), c.pem)
+	client, err := newEtcdClient(c.endpoints(), c.pem)
 	if err != nil {
 		return nil, err
 	}
@@ -77,19 +76,24 @@ type etcdFloodClient struct {
 	session *concurrency.Session // nil until the first pair, as in a Palisade client
 }
 
-func (c *etcdFloodClient) openSession() (*concurrency.Session, error) {
+func (c *etcdFloodClient) openSession(ttl time.Duration) (*concurrency.Session, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.session != nil {
 		return c.session, nil
 	}
 	var err error
-	c.session, err = concurrency.NewSession(c.client, concurrency.WithTTL(int(TTL/time.Second)))
+	c.session, err = concurrency.NewSession(c.client, concurrency.WithTTL(int(ttl/time.Second)))
 	return c.session, err
 }
 
 func (c *etcdFloodClient) Acquire(ctx context.Context, key string) (Lease, error) {
-	session, err := c.openSession()
+	return c.acquireWithTTL(ctx, key, TTL)
+}
+
+// acquireWithTTL is like Acquire. The first call sets the TTL of the session.
+func (c *etcdFloodClient) acquireWithTTL(ctx context.Context, key string, ttl time.Duration) (Lease, error) {
+	session, err := c.openSession(ttl)
 	if err != nil {
 		return nil, err
 	}

@@ -305,6 +305,11 @@ func (h *memberHolder) Restore(ctx context.Context) error {
 	return h.cluster.RestartMember(ctx, h.member)
 }
 
+// Applications implements ApplicationHost. The members are the applications.
+func (c *palisadeCluster) Applications(context.Context) ([]*process.Process, error) {
+	return c.nodes, nil
+}
+
 // Fill implements Loader.
 func (c *palisadeCluster) Fill(ctx context.Context, i int, l Load) error {
 	return c.clients[i].Call(ctx, "Fill", l, &process.Empty{})

@@ -126,6 +126,21 @@ func (c *palisadeClientCluster) Stats(ctx context.Context) ([]Stats, error) {
 	return c.members.Stats(ctx)
 }
 
+// Applications implements ApplicationHost.
+func (c *palisadeClientCluster) Applications(ctx context.Context) ([]*process.Process, error) {
+	for range Members {
+		if err := c.members.startClient(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return c.members.clients, nil
+}
+
+// Terms implements ApplicationHost.
+func (c *palisadeClientCluster) Terms(ctx context.Context) ([]uint64, error) {
+	return c.members.Terms(ctx)
+}
+
 // Hold implements HolderStarter.
 func (c *palisadeClientCluster) Hold(ctx context.Context, key string, ttl time.Duration) (Holder, error) {
 	lock := HolderArgs{System: PalisadeClients{}.Name(), Address: c.members.seeds(), Key: key, TTL: ttl}

@@ -27,6 +27,29 @@ func (c *palisadeCluster) Counters(ctx context.Context) ([]Counters, error) {
 	return process.CallAll[Counters](ctx, c.nodes, "Counters")
 }
 
+// Terms reports the term of each group.
+func (n *palisadeNode) Terms(_ process.Empty, terms *[]uint64) error {
+	for _, g := range n.node.Status().Groups {
+		*terms = append(*terms, g.Term)
+	}
+	return nil
+}
+
+// Terms implements ApplicationHost.
+func (c *palisadeCluster) Terms(ctx context.Context) ([]uint64, error) {
+	byMember, err := process.CallAll[[]uint64](ctx, c.nodes, "Terms")
+	if err != nil {
+		return nil, err
+	}
+	highest := byMember[0]
+	for _, terms := range byMember {
+		for group, term := range terms {
+			highest[group] = max(highest[group], term)
+		}
+	}
+	return highest, nil
+}
+
 // Tags reports a hash tag for each group. The tags have the same length.
 func (n *palisadeNode) Tags(_ process.Empty, tags *[]string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)

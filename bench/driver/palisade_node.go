@@ -34,6 +34,7 @@ const (
 // palisadeNode is the RPC service of a node process.
 type palisadeNode struct {
 	process.PoolService
+	applicationService
 	node     *coordinator.Coordinator
 	load     heldLeases
 	throttle *throttle // nil in a client process
@@ -94,6 +95,7 @@ func (n *palisadeNode) Open(s PalisadeOpenArgs, _ *process.Empty) error {
 	}
 	n.node = node
 	n.Workers = newPalisadePool(node)
+	n.usePalisade(node)
 	return nil
 }
 
@@ -106,6 +108,7 @@ func (n *palisadeNode) Connect(seeds string, _ *process.Empty) (err error) {
 		return err
 	}
 	n.Workers = newPalisadePool(n.node)
+	n.usePalisade(n.node)
 	return n.node.WaitReady(ctx)
 }
 

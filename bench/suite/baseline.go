@@ -105,8 +105,13 @@ type Baseline struct {
 
 // Baselines returns the baselines.
 func Baselines() []Baseline {
+	busyByName := map[string]Workload{}
+	for _, w := range BusyWorkloads() {
+		busyByName[w.Name] = w
+	}
 	return []Baseline{
 		{driver.Floor{}, map[string]Workload{"own-1": Own(1)}},
+		{driver.None{}, busyByName},
 	}
 }
 

@@ -212,24 +212,32 @@ func acquireInTwoGroups(c driver.Client, ctx context.Context, key string) (drive
 // measure is like measureOverload, but stops the members for part of the time, as a CPU quota
 // does. Otherwise the clients, which share the machine, would be overloaded before the members are.
 func (o overloadOf) measure(h *holders, ctx context.Context) error {
+	stop := limitCPU(h.trial.Cluster.PIDs())
+	defer stop()
+	return h.measureOverload(ctx, o)
+}
+
+// limitCPU suspends the processes for 25 of every 40 ms, until stop is called.
+func limitCPU(pids []int) (stop func()) {
 	const running, stopped = 15 * time.Millisecond, 25 * time.Millisecond
 	signal := func(s syscall.Signal, pause time.Duration) {
-		for _, pid := range h.trial.Cluster.PIDs() {
-			_ = syscall.Kill(pid, s) // measureOverload fails if a member has exited
+		for _, pid := range pids {
+			_ = syscall.Kill(pid, s) // the workload fails if a process has exited
 		}
 		time.Sleep(pause)
 	}
 	var done atomic.Bool
 	var wg sync.WaitGroup
-	defer wg.Wait()
-	defer done.Store(true)
 	wg.Go(func() {
 		for !done.Load() {
 			signal(syscall.SIGSTOP, stopped)
 			signal(syscall.SIGCONT, running)
 		}
 	})
-	return h.measureOverload(ctx, o)
+	return func() {
+		done.Store(true)
+		wg.Wait()
+	}
 }
 
 // measureOverload compares the peak rate with that under overload. The overload lasts for

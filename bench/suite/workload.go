@@ -38,6 +38,8 @@ type Workload struct {
 	Long bool
 	// Exclusive workloads run once, on a new cluster, while no other cluster is open.
 	Exclusive bool
+	// Optional workloads run only if they are selected by their full name.
+	Optional bool
 	// Measure runs the workload. It returns an *UnsupportedError if the cluster
 	// lacks a required capability.
 	Measure func(context.Context, Trial) (Values, error)
@@ -84,6 +86,12 @@ type Trial struct {
 	Idle time.Duration
 	// Leases and Holders are the sizes of the capacity workloads.
 	Leases, Holders int
+	// BusyDuration and BusyProcs, if not zero, override the measurement time and the GOMAXPROCS of
+	// the busy workloads. BusyTTL is the TTL of their leases.
+	BusyDuration, BusyTTL time.Duration
+	BusyProcs             int
+	// Seed is the seed of the run. It is not zero.
+	Seed uint64
 	// Round is the round number. Lock keys include it so that each round uses
 	// different keys.
 	Round int
@@ -110,22 +118,23 @@ func All() []Workload {
 		delayed(onEveryMember, 1), delayed(onEveryMember, delayGroups),
 		idle(0), idle(32),
 		leases(), listPages(), spares(),
-	}, ContentionWorkloads(), fencedWorkloads(), holderWorkloads(), memoryWorkloads(), noisyWorkloads())
+	}, ContentionWorkloads(), fencedWorkloads(), holderWorkloads(), memoryWorkloads(), noisyWorkloads(), BusyWorkloads())
 }
 
 // Select returns the workloads in a comma-separated list, or all workloads if the
 // list is empty. A name without an exact match selects a family: "own" selects
-// own-1, own-16, and so on.
+// own-1, own-16, and so on. Optional workloads need an exact match.
 func Select(list string) ([]Workload, error) {
 	all := All()
+	standard := filter(all, func(w Workload) bool { return !w.Optional })
 	if list == "" {
-		return all, nil
+		return standard, nil
 	}
 	wanted := map[string]bool{}
 	for _, name := range strings.Split(list, ",") {
 		found := filter(all, func(w Workload) bool { return w.Name == name })
 		if len(found) == 0 {
-			found = filter(all, func(w Workload) bool { return w.Family() == name })
+			found = filter(standard, func(w Workload) bool { return w.Family() == name })
 		}
 		if len(found) == 0 {
 			return nil, fmt.Errorf("unknown workload %q (available: %s)", name, names(all))
@@ -224,6 +233,7 @@ var Metrics = []Metric{
 	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,
 	CommitsPerSecond, WriteP50, WriteP99, FailedTransactions,
 	LeasesLost, NewClient, FloodCompleted, FloodFailed,
+	Elections, Utilization, RequestP99,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99,
 }
 

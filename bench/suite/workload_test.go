@@ -17,7 +17,8 @@ import (
 
 func TestSelect(t *testing.T) {
 	for _, c := range []struct{ list, want string }{
-		{"", names(All())},
+		{"", names(filter(All(), func(w Workload) bool { return !w.Optional }))},
+		{"busy-800", "busy-800"},
 		{"own-16", "own-16"},
 		{"one,own-1", "own-1 one-16"}, // run order
 		{"idle", "idle"},              // an exact match takes precedence
@@ -28,6 +29,9 @@ func TestSelect(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, c.want, names(selected), "list %q", c.list)
 	}
+	family, err := Select("busy")
+	require.NoError(t, err)
+	require.NotContains(t, names(family), "busy-800")
 	for _, list := range []string{"none", "own-1,", "own-", "OWN-1", "own-2"} {
 		_, err := Select(list)
 		require.ErrorContains(t, err, "unknown workload", "list %q", list)
