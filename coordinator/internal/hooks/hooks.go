@@ -61,10 +61,11 @@ type Env struct {
 	// type is not named here, because clients would then link Pebble and Dragonboat.
 	FileSystems any
 	// OnLogWrite is called each time that Raft is about to write to the log store. entryBytes is
-	// the size of the new entries, if any. It may block, which stalls the replicas as a slow
-	// disk does. Unlike the methods of FileSystems, it is called with no mutex held, so blocking
-	// does not stop the clock of a synctest bubble.
-	OnLogWrite func(entryBytes int)
+	// the size of the new entries, if any. syncs is true if the write has entries, a snapshot, or a
+	// new term or vote. The hook may block, which stalls the replicas as a slow disk does. Unlike
+	// the methods of FileSystems, it is called with no mutex held, so blocking does not stop the
+	// clock of a synctest bubble.
+	OnLogWrite func(entryBytes int, syncs bool)
 	// OnLogSynced is called with a replica's durable term and the end of its durable log, when it
 	// starts and after each write. A value that has not changed may be 0. It must not block.
 	OnLogSynced func(group, replica, term, last uint64)

@@ -19,7 +19,7 @@ func TestLag_SoleVoterBlockedOnDisk(t *testing.T) {
 		defer blocked.Store(false)
 		cl.peers = []nodeID{1}
 		cl.configure = func(cfg *Config) {
-			cfg.Env.OnLogWrite = func(entryBytes int) {
+			cfg.Env.OnLogWrite = func(entryBytes int, _ bool) {
 				if entryBytes > 0 {
 					blockWhile(&blocked)()
 				}

@@ -95,7 +95,7 @@ type Config struct {
 	// OnApply, OnLogWrite and OnLogSynced, if set, serve tests; see hooks.Env.
 	OnApply     func(group, replica, last uint64)
 	OnLogSynced func(group, replica, term, last uint64)
-	OnLogWrite  func(entryBytes int)
+	OnLogWrite  func(entryBytes int, syncs bool)
 	// BeforeEntry, if set, injects panics; see hooks.Env.
 	BeforeEntry func()
 	// LogFS holds the Raft log. The default is the operating system's file system.

@@ -80,7 +80,7 @@ func TestFailure_StopsLeader(t *testing.T) {
 			}
 		}, "panic in raftnode.TestFailure_StopsLeader"},
 		"assertion on a step worker": {func(v *victim, cfg *Config) {
-			cfg.OnLogWrite = func(int) {
+			cfg.OnLogWrite = func(int, bool) {
 				if v.armed.Load() {
 					dragonboatLogger("raft").Panicf("broken invariant")
 				}
@@ -88,7 +88,7 @@ func TestFailure_StopsLeader(t *testing.T) {
 		}, "raft: broken invariant"},
 		"bare panic on a step worker": {func(v *victim, cfg *Config) {
 			cfg.Gauge = func(string) (uint64, error) { return ampleFreeBytes / 2, nil } // more frequent checks
-			cfg.OnLogWrite = func(int) {
+			cfg.OnLogWrite = func(int, bool) {
 				if v.armed.Load() {
 					panic("broken invariant")
 				}

@@ -43,7 +43,7 @@ func TestLeaderLoop(t *testing.T) {
 	simulate(t, "does not repeat a command during a slow commit", func(t *testing.T) {
 		var slow atomic.Bool
 		p := start(t, 1, withConfig(func(cfg *Config) {
-			cfg.OnLogWrite = func(entryBytes int) {
+			cfg.OnLogWrite = func(entryBytes int, _ bool) {
 				if entryBytes > 0 && slow.Swap(false) {
 					time.Sleep(15 * cfg.ElectionTimeout)
 				}

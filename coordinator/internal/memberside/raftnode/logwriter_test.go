@@ -27,7 +27,7 @@ type slowDisks struct {
 func startSlowDisks(t *testing.T, nodes int, options ...option) *slowDisks {
 	c := &slowDisks{}
 	c.cluster = start(t, nodes, append(options, withConfig(func(cfg *Config) {
-		cfg.OnLogWrite = func(entryBytes int) {
+		cfg.OnLogWrite = func(entryBytes int, _ bool) {
 			for busy := entryBytes > 0; busy; busy = c.hung[cfg.Node].Load() && t.Context().Err() == nil {
 				time.Sleep(syncTime)
 			}

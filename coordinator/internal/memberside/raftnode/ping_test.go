@@ -112,7 +112,7 @@ func TestSilentLeader_SlowDiskIsNotSilent(t *testing.T) {
 		var slow atomic.Bool
 		c := startAtDistance(t, 3, 0, withConfig(func(cfg *Config) {
 			if cfg.Node == 1 {
-				cfg.OnLogWrite = func(entryBytes int) {
+				cfg.OnLogWrite = func(entryBytes int, _ bool) {
 					if entryBytes > 0 && slow.Load() {
 						time.Sleep(defaultElection / 2)
 					}

@@ -3,6 +3,7 @@ package raftnode
 import (
 	"log/slog"
 	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -61,7 +62,7 @@ type timedLog struct {
 	dir      raftdir.Dir
 	failure  *failure
 	steps    *stepWorkerMonitor
-	onWrite  func(entryBytes int)                    // see Config.OnLogWrite
+	onWrite  func(entryBytes int, syncs bool)        // see Config.OnLogWrite
 	onSynced func(group, replica, term, last uint64) // see Config.OnLogSynced
 }
 
@@ -74,7 +75,7 @@ func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 		defer t.writes.end(w)
 	}
 	if t.onWrite != nil {
-		t.onWrite(bytes)
+		t.onWrite(bytes, slices.ContainsFunc(updates, t.needsSync))
 	}
 	if err := t.write(func() error { return t.ILogDB.SaveRaftState(updates, worker) }); err != nil {
 		return err
@@ -88,6 +89,18 @@ func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 		t.onSynced(u.ShardID, u.ReplicaID, u.Term, last.index)
 	}
 	return nil
+}
+
+// needsSync reports whether the store will sync u; see raftlog.Store.SaveRaftState.
+func (t timedLog) needsSync(u raftpb.Update) bool {
+	if len(u.EntriesToSave) > 0 || !raftpb.IsEmptySnapshot(u.Snapshot) {
+		return true
+	}
+	if raftpb.IsEmptyState(u.State) {
+		return false
+	}
+	saved := t.groups.get(u.ShardID).saved.Load()
+	return saved == nil || u.Term != saved.Term || u.Vote != saved.Vote
 }
 
 // write calls the store unless the Node has failed, and returns the Node's failure.

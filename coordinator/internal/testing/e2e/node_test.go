@@ -141,7 +141,7 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 		env.Gauge = func(string) (uint64, error) { return cfg.DiskFree, nil }
 	}
 	if cfg.ID%3 != 0 { // most nodes get a network disk, and so write their logs in the background
-		env.OnLogWrite = func(entryBytes int) {
+		env.OnLogWrite = func(entryBytes int, _ bool) {
 			if entryBytes > 0 {
 				time.Sleep(time.Millisecond)
 			}

@@ -49,9 +49,9 @@ func newLoadedCluster(t *testing.T, members int, opts ...locktest.Option) *loade
 	disks := harness.Prepare(func(node int, p *testcluster.Process) {
 		busy := make(chan struct{}, 1)
 		applyFaults := p.Env.OnLogWrite
-		p.Env.OnLogWrite = func(bytes int) {
-			applyFaults(bytes)
-			if bytes == 0 {
+		p.Env.OnLogWrite = func(bytes int, syncs bool) {
+			applyFaults(bytes, syncs)
+			if !syncs {
 				return
 			}
 			if rate := c.bytesPerSecond.Load(); rate > 0 {

@@ -35,7 +35,8 @@ type Faults struct {
 	// Paused blocks log writes and stops the monotonic clock, which catches up afterwards.
 	Paused bool
 
-	// WriteDelay makes a write of log entries take between half of it and all of it.
+	// WriteDelay makes each synced write to the log take between half of it and all of it. That
+	// includes the write of a new term or vote.
 	WriteDelay time.Duration
 	// LogBytesPerSecond, unless zero, also delays each write in proportion to the size of its
 	// entries.

@@ -158,10 +158,10 @@ func (p *Process) waitWhile(blocked func(Faults) bool) {
 func (p *Process) WaitResumed() { p.waitWhile(func(f Faults) bool { return f.Paused }) }
 
 // onLogWrite implements hooks.Env.OnLogWrite.
-func (p *Process) onLogWrite(entryBytes int) {
+func (p *Process) onLogWrite(entryBytes int, syncs bool) {
 	p.writingBytes.Add(int64(entryBytes))
 	defer p.writingBytes.Add(-int64(entryBytes))
-	if half := p.Node.Faults().WriteDelay / 2; entryBytes > 0 && half > 0 {
+	if half := p.Node.Faults().WriteDelay / 2; syncs && half > 0 {
 		time.Sleep(half + rand.N(half))
 	}
 	if rate := p.Node.Faults().LogBytesPerSecond; rate > 0 {
