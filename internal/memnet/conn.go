@@ -197,7 +197,7 @@ func (c *conn) Read(b []byte) (int, error) {
 	c.host.network.mu.Lock()
 	defer c.host.network.mu.Unlock()
 	p := c.in
-	for {
+	for blocked := false; ; blocked = true {
 		if err := c.errLocked(c.readDeadline); err != nil {
 			return 0, opError("read", c.out.link.to, err)
 		}
@@ -209,6 +209,12 @@ func (c *conn) Read(b []byte) (int, error) {
 		if next.arrives.After(time.Now()) {
 			p.waitLocked(c.readDeadline, next.arrives)
 			continue
+		}
+		if blocked {
+			if err := c.delayWakeupLocked(); err != nil {
+				return 0, opError("read", c.out.link.to, err)
+			}
+			next = &p.packets[0] // later writes may have moved the packets
 		}
 		if next.end {
 			return 0, io.EOF
@@ -223,6 +229,20 @@ func (c *conn) Read(b []byte) (int, error) {
 		p.changed.Broadcast()
 		return n, nil
 	}
+}
+
+// delayWakeupLocked waits for Host.WakeupDelay, and fails if the connection is closed or reset
+// meanwhile. It ignores the read deadline: as with a socket, data that arrived in time is returned
+// however late the reader runs.
+func (c *conn) delayWakeupLocked() error {
+	runsAt := time.Now().Add(c.host.wakeupDelay())
+	for time.Now().Before(runsAt) {
+		c.in.waitLocked(runsAt)
+		if err := c.errLocked(time.Time{}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Write blocks while the buffer is full, and then sends all of b.

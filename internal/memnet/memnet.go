@@ -224,6 +224,11 @@ func (n *Network) delayLocked(l link) time.Duration {
 
 // A Host is one process's access to the network. It implements netstream.Network.
 type Host struct {
+	// WakeupDelay, if not nil, returns how long a goroutine waits for a processor after the network
+	// has woken it. It delays each Dial, and each Read that had to wait for data. Set it before the
+	// host is used. It must not block or call the Network.
+	WakeupDelay func() time.Duration
+
 	network *Network
 	address string
 	muted   bool
@@ -232,6 +237,13 @@ type Host struct {
 // Host returns a new host with the given address. If the host listens, the address must have the
 // form host:port. Several hosts may have the same address, such as the successive starts of a node.
 func (n *Network) Host(address string) *Host { return &Host{network: n, address: address} }
+
+func (h *Host) wakeupDelay() time.Duration {
+	if h.WakeupDelay == nil {
+		return 0
+	}
+	return h.WakeupDelay()
+}
 
 // Mute discards all later writes of the host, which simulates a crash of a process whose goroutines
 // are still running. Its peers still learn when it closes a connection.
@@ -274,9 +286,9 @@ func (h *Host) Dial(ctx context.Context, address string) (net.Conn, error) {
 	n.mu.Lock()
 	roundTrip := n.delayLocked(forward) + n.delayLocked(forward.reverse())
 	n.mu.Unlock()
-	if roundTrip > 0 {
+	if delay := roundTrip + h.wakeupDelay(); delay > 0 {
 		select {
-		case <-time.After(roundTrip):
+		case <-time.After(delay):
 		case <-ctx.Done():
 		}
 	}

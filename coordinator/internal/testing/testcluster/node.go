@@ -1,6 +1,7 @@
 package testcluster
 
 import (
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -34,6 +35,18 @@ type Faults struct {
 	WallJump time.Duration
 	// Paused blocks log writes and stops the monotonic clock, which catches up afterwards.
 	Paused bool
+	// SchedulingDelay starves the process of CPU time. It is the time that a goroutine spends in
+	// Go's run queue, and hooks.Env.Yield takes that long. The other effects follow traces of
+	// processes with 100 computing goroutines on two processors, where it was about one second:
+	//
+	//   - A goroutine that the network wakes waits between half of the delay and all of it. It then
+	//     reads all that has arrived.
+	//   - A goroutine that a channel or timer wakes usually runs at once, but one time in four it
+	//     waits for up to 0.6 of the delay. Only Raft's steps and log writes do so here.
+	//
+	// An apply has no delay of its own. Dragonboat holds a mutex during it, a snapshot would wait
+	// for that mutex, and the clock of a bubble would then never advance.
+	SchedulingDelay time.Duration
 
 	// WriteDelay makes each synced write to the log take between half of it and all of it. That
 	// includes the write of a new term or vote.
@@ -118,6 +131,29 @@ func (n *Node) Now() clock.Instant {
 		return n.pausedAt
 	}
 	return n.readingLocked(clock.System{}.Now())
+}
+
+// networkWakeupDelay implements memnet.Host.WakeupDelay; see Faults.SchedulingDelay.
+func (n *Node) networkWakeupDelay() time.Duration {
+	half := n.Faults().SchedulingDelay / 2
+	if half == 0 {
+		return 0
+	}
+	return half + rand.N(half)
+}
+
+// channelWakeupDelay draws the delay of a goroutine that a channel or timer has woken; see
+// Faults.SchedulingDelay.
+func (n *Node) channelWakeupDelay() time.Duration {
+	const (
+		lateProbability = 0.25
+		longestPercent  = 60
+	)
+	longest := n.Faults().SchedulingDelay * longestPercent / 100
+	if longest == 0 || rand.Float64() >= lateProbability {
+		return 0
+	}
+	return rand.N(longest)
 }
 
 // wall implements hooks.Env.Wall.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/host"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
@@ -44,6 +46,9 @@ type Process struct {
 	killed atomic.Bool
 	synced *syncedLogs
 
+	ctx    context.Context // canceled when the process has been closed or killed
+	cancel context.CancelFunc
+
 	writingBytes atomic.Int64 // in the running calls of onLogWrite
 }
 
@@ -57,10 +62,12 @@ type StorageFault struct {
 // NewProcess returns a process with the given network address. Start it with Open or Connect.
 func (n *Node) NewProcess(address string) *Process {
 	p := &Process{Node: n, Address: address, synced: newSyncedLogs(n.network.Monitor)}
+	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.Env = hooks.Env{
 		Clock:          n,
 		Wall:           n.wall,
 		TokenClock:     n.tokenClock,
+		Yield:          p.yield,
 		Gauge:          n.freeBytes,
 		MachineVersion: statemachine.CurrentVersion,
 		FileSystems:    p.fileSystems(),
@@ -76,6 +83,7 @@ func (n *Node) NewProcess(address string) *Process {
 	}
 	if n.network.Network != nil {
 		p.host = n.network.Host(address)
+		p.host.WakeupDelay = n.networkWakeupDelay
 		p.Env.Network = monitoredHost{p.host, n.network.Monitor}
 	}
 	return p
@@ -102,6 +110,7 @@ func (p *Process) Connect(cfg coordinator.ClientConfig) (err error) {
 
 // Close stops the process gracefully.
 func (p *Process) Close() error {
+	defer p.cancel()
 	p.observeDown()
 	return p.ignoreStorageFault(p.Coordinator.Close())
 }
@@ -124,6 +133,7 @@ func (p *Process) Kill() error {
 func (p *Process) Mute() {
 	p.observeDown()
 	p.killed.Store(true)
+	p.cancel()
 	if p.host != nil {
 		p.host.Mute()
 	}
@@ -157,10 +167,21 @@ func (p *Process) waitWhile(blocked func(Faults) bool) {
 // WaitResumed blocks while the process is paused.
 func (p *Process) WaitResumed() { p.waitWhile(func(f Faults) bool { return f.Paused }) }
 
+// yield implements hooks.Env.Yield. Close does not wait for it, so it returns when the process
+// ends. Otherwise it could still be sleeping at the end of a bubble.
+func (p *Process) yield() {
+	if delay := p.Node.Faults().SchedulingDelay; delay > 0 {
+		wait.Sleep(p.ctx, delay)
+		return
+	}
+	runtime.Gosched()
+}
+
 // onLogWrite implements hooks.Env.OnLogWrite.
 func (p *Process) onLogWrite(entryBytes int, syncs bool) {
 	p.writingBytes.Add(int64(entryBytes))
 	defer p.writingBytes.Add(-int64(entryBytes))
+	time.Sleep(p.Node.channelWakeupDelay())
 	if half := p.Node.Faults().WriteDelay / 2; syncs && half > 0 {
 		time.Sleep(half + rand.N(half))
 	}
