@@ -88,6 +88,7 @@ var rarestPaths = map[string]string{
 	"replacements withheld":                "unmounted-volumes",
 	"slow members checked":                 "slow-disk",
 	"stalled members checked":              "stalled-connections",
+	"starved members checked":              "starved-members",
 	"storage failures checked":             "storage-failure",
 	"unreachable members exchanged":        "long-outage",
 	"unreachable members without a spare":  "long-outage",

@@ -54,6 +54,7 @@
 //     leader silent;
 //   - if the only fault was an overload, every canary kept its lease, and the group granted at
 //     least half of the calls that its log could write;
+//   - if the only fault was that all members were starved, every canary kept its lease;
 //   - if the only fault was a flood, every try succeeded, and if it was slow disks, a burst was
 //     granted in time;
 //   - if the only fault was the loss of requests for credit, credits and reports of truncations,
@@ -126,7 +127,8 @@
 //     reclaim the sessions of other clients or refuse them.
 //   - An old binary only claims an old machine version. No cluster runs with mixed machine
 //     versions.
-//   - Work takes no virtual time, so an attacker cannot exhaust a member's CPU.
+//   - Work takes no virtual time, so an attacker cannot exhaust a member's CPU. A starved member
+//     reads and writes its log late, but its timers, senders and applies add no delay.
 //   - The logs omit Dragonboat's messages, as in any bubble.
 //
 // # Commands

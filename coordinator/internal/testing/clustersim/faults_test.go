@@ -151,6 +151,7 @@ var faultKinds = []faultKind{
 	{"flood", anyMember, (*run).flood},
 	{"lost flow control", anyMember, (*run).loseFlowMessages},
 	{"slow disks everywhere", anyMember, (*run).slowAllDisks},
+	{"starved members", anyMember, (*run).starveMembers},
 	{"full disk", anyMember, func(r *run, n *node) effect {
 		n.SetFaults(func(f *testcluster.Faults) { f.DiskFull = true })
 		if r.rng.IntN(4) == 0 {

@@ -132,6 +132,18 @@ func (r *run) slowAllDisks(*node) effect {
 	}}
 }
 
+// starveMembers starves all members and spares of CPU time, so that no change of leader helps. That
+// must cost no canary its lease.
+func (r *run) starveMembers(*node) effect {
+	delaysPerTTL := history.Pick[time.Duration](r.rng, 10, 15, 40)
+	delay := r.TTL / delaysPerTTL
+	r.logf("  scheduling delay: %v", delay)
+	for _, n := range r.members {
+		n.SetFaults(func(f *testcluster.Faults) { f.SchedulingDelay = delay })
+	}
+	return effect{checkReaction: func() { r.reached.add("starved members checked", 1) }}
+}
+
 // loseFlowMessages starts a burst in a client or in n, and loses one of the first two flow-control
 // messages of each kind. That must cost no lease, and every call must still be granted.
 func (r *run) loseFlowMessages(n *node) effect {
