@@ -156,7 +156,7 @@ func (d *dial) start(ctx context.Context, target string) bool {
 
 // attempt connects to one address and runs the handshake.
 func (d *dial) attempt(ctx context.Context, target string) (*Stream, []byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, d.endpoint.Extend(handshakeTimeout))
 	defer cancel()
 	raw, err := d.endpoint.network.Dial(ctx, target)
 	if err != nil {

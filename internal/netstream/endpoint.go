@@ -30,6 +30,9 @@ type Config struct {
 	Logger *slog.Logger
 	// Network replaces TCP and the system's resolver, if it is not nil.
 	Network Network
+	// SchedulingDelay, if not nil, returns how long a goroutine currently waits for a CPU, here or
+	// in the peers; see [Endpoint.Extend]. It must not block.
+	SchedulingDelay func() time.Duration
 }
 
 // An Endpoint opens and accepts the streams of one process, and keeps its credentials current.
@@ -42,6 +45,8 @@ type Endpoint struct {
 	credentials *reloader // nil without TLS
 	resolver    *resolver
 	logLimiters sync.Map // category string to *logLimiter
+
+	schedulingDelay func() time.Duration // may be nil
 
 	ctx     context.Context // canceled by Close, under mu
 	cancel  context.CancelFunc
@@ -61,10 +66,11 @@ func New(ctx context.Context, cfg Config) (*Endpoint, error) {
 		return nil, invalid(err)
 	}
 	e := &Endpoint{
-		self:    cfg.Identity,
-		version: cmp.Or(cfg.Version, 1),
-		network: cfg.Network,
-		logger:  cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)),
+		schedulingDelay: cfg.SchedulingDelay,
+		self:            cfg.Identity,
+		version:         cmp.Or(cfg.Version, 1),
+		network:         cfg.Network,
+		logger:          cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)),
 	}
 	if e.network == nil {
 		e.network = tcpNetwork{}
@@ -139,4 +145,17 @@ func (e *Endpoint) warn(category, msg string, args ...any) {
 	if events > 0 {
 		e.logger.Warn("transport: "+msg, append(args, "skipped", events-1)...)
 	}
+}
+
+// delaysPerExchange is twice the number of times that a dial, a TLS handshake and one request wait
+// for the network, on both sides together.
+const delaysPerExchange = 16
+
+// Extend returns the timeout for an exchange with a peer. That is timeout, unless processes that
+// are starved of CPU time need longer. With a fixed limit, they could never replace a connection.
+func (e *Endpoint) Extend(timeout time.Duration) time.Duration {
+	if e.schedulingDelay == nil {
+		return timeout
+	}
+	return max(timeout, delaysPerExchange*e.schedulingDelay())
 }

@@ -153,7 +153,7 @@ func (s *server) acceptLoop(ctx context.Context, listener net.Listener) {
 			continue
 		}
 		delay = 0
-		handshakeCtx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+		handshakeCtx, cancel := context.WithTimeout(ctx, s.endpoint.Extend(handshakeTimeout))
 		pending, dropped := s.backlog.add(conn, cancel)
 		if dropped != nil {
 			s.endpoint.warn("backlog", "handshake backlog full; dropped a connection", "source", dropped.source.address)

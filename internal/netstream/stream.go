@@ -283,10 +283,14 @@ func (s *Stream) checkAndReschedule() error {
 	if s.peer.Client != "" {
 		timeout *= clientFactor
 	}
+	silentFor := s.reading.stalledFor()
+	if silentFor > 0 { // an idle process with working streams need not measure its scheduling delay
+		timeout = s.endpoint.Extend(timeout)
+	}
 	switch {
 	case s.ctx.Err() != nil:
 		return context.Cause(s.ctx)
-	case s.reading.stalledFor() >= timeout:
+	case silentFor >= timeout:
 		return fmt.Errorf("%w: nothing received for %v", ErrUnreachable, timeout)
 	case s.writing.stalledFor() >= sendTimeout:
 		return errNotReading

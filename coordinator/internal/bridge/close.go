@@ -15,6 +15,9 @@ const (
 	// transferring leadership. Both are in election timeouts.
 	CloseSessionElections = 2
 	ResignElections       = 1
+	// MaxStopExtension is the most that starvation adds to each of those three election timeouts.
+	// That time is taken from storageStopTimeout.
+	MaxStopExtension = 6 * time.Second
 	// FlushTimeout is the time for the observers and the log handler to empty their queues.
 	FlushTimeout = time.Second
 	// storageStopTimeout is the time for stopping the replicas and closing their storage.

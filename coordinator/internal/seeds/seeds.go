@@ -233,7 +233,7 @@ func (c Client) askAll(ctx context.Context, round catalog.Round, q Question) cat
 
 // Ask sends q to one address.
 func (c Client) Ask(ctx context.Context, address string, q Question) (catalog.Answer, error) {
-	limited, cancel := context.WithTimeout(ctx, cmp.Or(c.Timeout, Timeout))
+	limited, cancel := context.WithTimeout(ctx, c.Endpoint.Extend(cmp.Or(c.Timeout, Timeout)))
 	defer cancel()
 	stream, _, err := c.Endpoint.Dial(limited, address, protocol.ServiceSeeds, Encode(q))
 	if err != nil && limited.Err() != nil {

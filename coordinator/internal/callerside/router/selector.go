@@ -223,10 +223,11 @@ func (s *selector) propose(now time.Time, send session.Send) bool {
 	}
 	// An attempt lasts at most an eighth of the TTL. In a starved cluster, a commit can take longer
 	// through any member, and a switch would only add two more messages to each.
-	if waited >= s.withinLease(now, s.extension) {
-		s.suspect(now)
-		s.checks.late = true
+	if s.extension > 0 && waited < s.withinLease(now, s.extension) {
+		return true
 	}
+	s.suspect(now)
+	s.checks.late = true
 	return true
 }
 

@@ -72,8 +72,8 @@ type Leader struct {
 
 // FailoverState is a replica's view of its group.
 type FailoverState struct {
-	// ElectionTimeout is the effective one; see clock.SchedulingMonitor.
-	ElectionTimeout time.Duration
+	// ElectionTimeout is the effective one for SchedulingDelay; see clock.SchedulingMonitor.
+	ElectionTimeout, SchedulingDelay time.Duration
 
 	Leader Leader
 	// Down is when the connection to the leader closed, if the latest attempt to reconnect was
@@ -106,6 +106,9 @@ const (
 	expiryDivisor = 10  // until a received suspicion expires
 	waitDivisor   = 8   // for the suspicions beyond a majority
 )
+
+// electionMessages counts the request for a vote, the vote, and the first message of the winner.
+const electionMessages = 3
 
 // FailoverStepInterval returns the time between calls to Step while Suspects is true.
 func FailoverStepInterval(election time.Duration) time.Duration {
@@ -161,7 +164,8 @@ func (d *Failover) Step(now time.Time, s FailoverState) (a FailoverAction) {
 	}
 	// The term has risen, so an election is in progress. Give it time to finish, because
 	// another campaign would raise the term again and cancel it.
-	if s.Term > s.Leader.Term && now.Sub(attempt.start) < s.ElectionTimeout/graceDivisor {
+	grace := s.ElectionTimeout/graceDivisor + electionMessages*s.SchedulingDelay
+	if s.Term > s.Leader.Term && now.Sub(attempt.start) < grace {
 		return FailoverAction{}
 	}
 	// Fix this replica's rank when it first sends the suspicion. The leader's last entries

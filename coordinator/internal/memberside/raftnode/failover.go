@@ -103,6 +103,7 @@ func (l *failoverLoop) step(r *replica, out outbox[SuspicionMessage]) bool {
 func (l *failoverLoop) state(r *replica) (s leadership.FailoverState, suspects bool) {
 	s, resigned := r.leader.failoverState()
 	s.ElectionTimeout = l.timing.effective().election
+	s.SchedulingDelay = l.timing.scheduling.QuorumDelay()
 	s.Down = l.closedAt(s.Leader.ID.Node())
 	if silent := l.pinger.silentSince(s.Leader.ID.Node()); silent.After(s.Down) {
 		s.Down = silent

@@ -436,7 +436,7 @@ func (mr *messageRules) recordTransferResponse(m *raftpb.Message) {
 	}
 }
 
-// recordResponse passes a follower's response to the leader's lagMonitor.
+// recordResponse passes a follower's response to the leader's leaderView and lagMonitor.
 func (mr *messageRules) recordResponse(m *raftpb.Message) {
 	if m.Type != raftpb.ReplicateResp && m.Type != raftpb.HeartbeatResp {
 		return
