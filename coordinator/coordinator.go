@@ -357,7 +357,7 @@ const releaseElections = 2
 // the last has no quorum, and would always wait that long. Giving up is safe, because the holders
 // have finished: closeSessions completes the releases if it can, and otherwise the leases expire.
 func (c *Coordinator) waitReleases(ctx context.Context, requests []*leaseState) {
-	deadline := time.Now().Add(releaseElections * c.stopElectionTimeout())
+	deadline := time.Now().Add(releaseElections * c.effectiveElectionTimeout())
 	for _, s := range requests {
 		if s.wasReleased() && s.waitFinished(ctx, time.Until(deadline)) != nil {
 			return
@@ -372,8 +372,8 @@ func (c *Coordinator) waitReleases(ctx context.Context, requests []*leaseState) 
 //
 // Close then waits up to 2 election timeouts for the groups to free this process's other
 // keys; any that remain expire by TTL. A member then spends up to 1 election
-// timeout transferring its leaderships. Both steps are skipped after a fatal
-// error, and can take longer in a process that is starved of CPU time.
+// timeout transferring its leaderships, or up to 18 seconds more if the members are starved of CPU
+// time. Both steps are skipped after a fatal error.
 //
 // Close returns within member.Config.MaxCloseDuration. If a member has not stopped by then,
 // for example because its disk is full, Close cuts it off from the cluster and returns
@@ -445,7 +445,7 @@ func (c *Coordinator) stop(mode stopMode) error {
 	if mode != skipGroups && c.running.Err() == nil && c.view().router.Connected() {
 		c.closeSessions()
 		if c.host != nil {
-			ctx, cancel := context.WithTimeout(c.running, bridge.ResignElections*c.stopElectionTimeout())
+			ctx, cancel := context.WithTimeout(c.running, bridge.ResignTimeout(c.electionTimeout(), c.effectiveElectionTimeout()))
 			c.host.Resign(ctx)
 			cancel()
 		}
@@ -460,13 +460,6 @@ func (c *Coordinator) stop(mode stopMode) error {
 	return nil
 }
 
-// stopElectionTimeout returns the effective election timeout, as far as bridge.StopTimeout has room
-// for it. With the configured one, a starved leader would exit in the middle of its transfers, and
-// its groups would have no leader for longer than after a crash.
-func (c *Coordinator) stopElectionTimeout() time.Duration {
-	return min(c.effectiveElectionTimeout(), c.electionTimeout()+bridge.MaxStopExtension)
-}
-
 // closeSessions closes this process's sessions, so that waiters on other processes need not
 // wait for its leases to expire.
 //
@@ -475,7 +468,7 @@ func (c *Coordinator) stopElectionTimeout() time.Duration {
 // were closed, another process could get the key during that step. So such a
 // session stays open, and closeSessions only commits its pending releases and cancellations.
 func (c *Coordinator) closeSessions() {
-	ctx, cancel := context.WithTimeout(c.running, bridge.CloseSessionElections*c.stopElectionTimeout())
+	ctx, cancel := context.WithTimeout(c.running, bridge.CloseSessionElections*c.electionTimeout())
 	defer cancel()
 	inUse := c.groupsInUse()
 	var open, closing []*group

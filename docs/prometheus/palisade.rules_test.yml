@@ -365,6 +365,32 @@ tests:
               summary: Node b of w paused for up to 9.84 s, more than a quarter of the TTL.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocesspaused
 
+  - name: PalisadeProcessStarved
+    interval: 1m
+    input_series: # after 10m, a pauses once, and b is starved
+      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="0.1215"}
+        values: 0+60x10 659+60x9
+      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="1.0935"}
+        values: 0+60x20
+      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="+Inf"}
+        values: 0+60x20
+      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="0.1215"}
+        values: 0+60x10 600x9
+      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="1.0935"}
+        values: 0+60x10 630+30x9
+      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="+Inf"}
+        values: 0+60x10 630+30x9
+    alert_rule_test:
+      - alertname: PalisadeProcessStarved
+        eval_time: 10m
+      - alertname: PalisadeProcessStarved
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: w, instance: b, severity: warning}
+            exp_annotations:
+              summary: Node b of w is starved of CPU time; its goroutines wait about 0.9 s to run.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocessstarved
+
   - name: PalisadeReplicaStalled
     interval: 1m
     input_series: # after 10m, group 1 advances only on b; group 2 is idle

@@ -326,3 +326,14 @@ func TestResolver_FallbackFollowsPeer(t *testing.T) {
 		}
 	})
 }
+
+func TestDial_StarvedProcessesGetMoreTime(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		const delay = 10 * time.Second // more than the limits of a handshake and of a quiet stream
+		starved := func(cfg *netstream.Config) { cfg.SchedulingDelay = func() time.Duration { return delay } }
+		n.listener(echoHandler, starved)
+		n.Delay(dialerAddress, listenerAddress, delay, delay)
+		n.Delay(listenerAddress, dialerAddress, delay, delay)
+		requireEchoes(t, n.dialer(starved).mustDial(t, listenerAddress))
+	})
+}

@@ -15,14 +15,25 @@ const (
 	// transferring leadership. Both are in election timeouts.
 	CloseSessionElections = 2
 	ResignElections       = 1
-	// MaxStopExtension is the most that starvation adds to each of those three election timeouts.
-	// That time is taken from storageStopTimeout.
-	MaxStopExtension = 6 * time.Second
 	// FlushTimeout is the time for the observers and the log handler to empty their queues.
 	FlushTimeout = time.Second
 	// storageStopTimeout is the time for stopping the replicas and closing their storage.
 	storageStopTimeout = 28 * time.Second
 )
+
+// ResignTimeout returns the time for transferring leadership, given the configured and the
+// effective election timeout.
+//
+// Among starved members, a transfer takes about two effective election timeouts. A leader that
+// exited sooner would have dropped proposals for nothing, and its groups would stop for longer than
+// after a crash. The additional time is taken from storageStopTimeout.
+func ResignTimeout(configured, effective time.Duration) time.Duration {
+	const (
+		extensionFactor = 3
+		maxExtension    = 18 * time.Second
+	)
+	return ResignElections*configured + min(extensionFactor*(effective-configured), maxExtension)
+}
 
 // StopTimeout returns how long Close waits for closing the sessions, transferring leadership and
 // stopping the storage, together.

@@ -36,6 +36,11 @@ func TestBalanceLeaders(t *testing.T) {
 			reports[node] = report
 		}
 	}
+	starve := func(_ *cluster, reports Reports) {
+		report := reports[1]
+		report.Starved = true
+		reports[1] = report
+	}
 	stall := func(_ *cluster, reports Reports) {
 		reports[3].Replicas[1] = ReplicaReport{ID: 3, Lags: []Lag{{Replica: 3, Cause: LagNotApplying}}}
 	}
@@ -51,6 +56,7 @@ func TestBalanceLeaders(t *testing.T) {
 		"tie, lower ID":      {[]NodeID{2, 3, 2, 3}, nil, nil},
 		"draining":           {[]NodeID{2, 3, 3, 3}, drain(3), nil},
 		"draining itself":    {[]NodeID{2, 2, 2, 3}, drain(2), []Transfer{{1, 3}, {2, 3}, {3, 3}}},
+		"starved member":     {[]NodeID{2, 3, 3, 3}, starve, nil},
 		"stalled in a group": {[]NodeID{2, 3, 3, 3}, stall, nil},
 		"unknown leader":     {[]NodeID{2, 1, 3, 3}, func(_ *cluster, reports Reports) { delete(reports, 3) }, nil},
 		"changing": {

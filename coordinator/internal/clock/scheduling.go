@@ -25,8 +25,8 @@ import (
 const (
 	// delaysPerElection covers a commit on a follower, which takes four messages and a sync.
 	delaysPerElection = 5
-	// MaxSchedulingDelay limits a measurement, which may include a pause of the whole process.
-	MaxSchedulingDelay = 10 * time.Second
+	// maxDelay limits a measurement, which may include a pause of the whole process.
+	maxDelay = 10 * time.Second
 
 	// sampleInterval is the shortest time between the starts of two measurements.
 	sampleInterval = 90 * time.Millisecond
@@ -71,7 +71,7 @@ func (m *SchedulingMonitor) Delay() time.Duration {
 func (m *SchedulingMonitor) delayLocked() time.Duration {
 	now := time.Now()
 	if m.measuring {
-		return max(m.estimate, min(now.Sub(m.began), MaxSchedulingDelay))
+		return max(m.estimate, min(now.Sub(m.began), maxDelay))
 	}
 	if now.Sub(m.ended) > sampleLifetime {
 		m.estimate = 0
@@ -90,7 +90,7 @@ func (m *SchedulingMonitor) measure() {
 	defer m.mu.Unlock()
 	m.measuring = false
 	m.ended = time.Now()
-	sample := min(m.ended.Sub(m.began), MaxSchedulingDelay)
+	sample := min(m.ended.Sub(m.began), maxDelay)
 	m.estimate = max(sample, m.estimate-m.estimate/decayDivisor)
 }
 
@@ -101,7 +101,7 @@ func (m *SchedulingMonitor) SetPeerDelay(delay time.Duration) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.peerDelay = min(delay, MaxSchedulingDelay)
+	m.peerDelay = min(delay, maxDelay)
 }
 
 // QuorumDelay returns the longer of Delay and the last argument of SetPeerDelay.

@@ -208,6 +208,19 @@ func TestPeerSilence_EarlierDataKeepsRestart(t *testing.T) {
 	require.Equal(t, want, deadline)
 }
 
+func TestPeerSilence_SchedulingDelayWithdrawsFinding(t *testing.T) {
+	p := NewPeerSilence(time.Second)
+	heard := time.Unix(10, 0)
+	p.Heard(heard)
+	now := heard.Add(200 * ms)
+	_, becameSilent := p.Check(now, 0, 0)
+	require.True(t, becameSilent)
+	p.SetSchedulingDelay(now, 100*ms)
+	deadline, _ := p.Check(now, 0, 0)
+	require.Zero(t, p.SilentSince())
+	require.Equal(t, 300*ms, deadline.Sub(heard))
+}
+
 func TestPeerSilence_DistantIsNeverSilent(t *testing.T) {
 	p := NewPeerSilence(time.Second)
 	heard := time.Unix(10, 0)

@@ -162,6 +162,14 @@ spec:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} paused for up to {{ $value | printf "%.3g" }} s, more than a quarter of the TTL.
             runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocesspaused
 
+        - alert: PalisadeProcessStarved
+          expr: histogram_quantile(0.8, rate(palisade_schedule_delay_seconds_bucket[2m])) > 0.2
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} is starved of CPU time; its goroutines wait about {{ $value | printf "%.1f" }} s to run.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocessstarved
+
         - alert: PalisadeReplicaStalled
           expr: changes(palisade_group_applied_index[5m]) == 0 and on (job, group) max by (job, group) (changes(palisade_group_applied_index[5m])) > 0
           for: 5m

@@ -42,7 +42,9 @@ func (c Config) sendFrame(stream *netstream.Stream, address, service string, fra
 }
 
 // minPolledDelay is the scheduling delay above which polling a stream saves more time than it adds.
-const minPolledDelay = 2 * time.Millisecond
+// It is the longest that Go lets one goroutine compute. With a limit of 2 ms, applications that
+// were 50% or 70% busy got their locks no sooner.
+const minPolledDelay = 20 * time.Millisecond
 
 // isBusy reports whether the streams from peers should be polled; see netstream.Stream.PollWhile. A
 // commit takes up to four messages, and each would otherwise wait for a whole scheduling delay.

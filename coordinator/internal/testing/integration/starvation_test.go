@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -77,6 +78,8 @@ func TestStarvation_KeepsLeases(t *testing.T) {
 			setSchedulingDelay(starvedDelay, c.Nodes()...)
 			time.Sleep(duration)
 			assert.Equal(t, terms, termsOf(c.Node(1)), "terms")
+			warnings := admin.DescribeLocal(c.Node(1).Coordinator()).Warnings
+			assert.Contains(t, fmt.Sprint(warnings), "starved of CPU time")
 		},
 		"intermittent": func(t *testing.T, c *harness.Cluster) {
 			const longestPhase = int64(2 * coordinator.DefaultTTL)
