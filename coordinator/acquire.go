@@ -58,7 +58,8 @@ func (c *Coordinator) Acquire(ctx context.Context, key string, opts ...AcquireOp
 //
 // TryAcquire blocks until the group responds. It returns [ErrUnavailable] if there is no response
 // within 3 election timeouts (at least 1 second). If an AcquireAll or TryAcquireAll has just taken
-// the key, it waits up to one election timeout to see if that keeps it.
+// the key, it waits up to one election timeout to see if that keeps it. Both limits grow while the
+// process or the members are starved of CPU time; see member.Config.ElectionTimeout.
 //
 // The response timeout does not include the setup that a first call needs: resolving names,
 // connecting, and opening a session. If the cluster is down, a new process therefore waits until

@@ -196,7 +196,7 @@ func (g *group) run() {
 	g.watchdog.Begin()
 	for {
 		now := g.c.now()
-		g.session.SetAttempt(g.route.ElectionTimeout())
+		g.session.SetAttemptTimeout(g.route.ElectionTimeout())
 		g.step((*session.Session).FlushUrgent, now)
 		if g.pacer.Step(g.session.Settled(), g.session.HasBatch(now), g.session.Unconfirmed()) {
 			g.step((*session.Session).Flush, now)

@@ -172,6 +172,9 @@ type Config struct {
 	// ElectionTimeout sets how soon the members replace a leader that has stopped responding.
 	// Shorter values use more CPU and can cause needless elections on slow disks.
 	//
+	// While goroutines wait long for a CPU, the timeout is extended to five such waits. So are the
+	// limits of the calls that wait some election timeouts for a response, such as TryAcquire.
+	//
 	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all members. The
 	// default is 1 second. See "Election timeout" in docs/configuration.md.
 	ElectionTimeout time.Duration

@@ -69,7 +69,7 @@ func New() *Metrics {
 		commits:          histogram("commit_duration_seconds", "Time from first proposing a batch to applying it locally.", durationBuckets),
 		applies:          histogram("apply_duration_seconds", "Part of the commit duration spent applying the batch locally.", durationBuckets),
 		sizes:            histogram("batch_bytes", "Size of committed batches.", prometheus.ExponentialBuckets(64, 4, 8)),
-		delays:           histogram("schedule_delay_seconds", "Lateness of a one-second timer, plus one wait in Go's run queue. It shows pauses and CPU starvation.", durationBuckets),
+		delays:           histogram("scheduling_delay_seconds", "Lateness of a one-second timer, plus one wait in Go's run queue. It shows pauses and CPU starvation.", delayBuckets),
 		lateReleases:     counter("late_releases_total", "Leases released after being lost, excluding losses caused by Close."),
 		expiries:         counter("leases_expired_total", "Leases of this process expired by a group leader."),
 		renewals:         counter("renewals_total", "Committed batches that renewed this node's leases in a group."),
@@ -107,6 +107,9 @@ const (
 
 // durationBuckets range from 0.5 ms to about 18 hours.
 var durationBuckets = prometheus.ExponentialBuckets(0.0005, 3, 18)
+
+// delayBuckets have a bound at 0.2 seconds, above which a process counts as starved.
+var delayBuckets = prometheus.ExponentialBuckets(0.2/256, 2, 18)
 
 // ratioBuckets end at 0.9, because a lease's validity is at most 0.9 TTL.
 var ratioBuckets = prometheus.LinearBuckets(0.1, 0.1, 9)

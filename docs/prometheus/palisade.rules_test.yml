@@ -338,21 +338,21 @@ tests:
   - name: PalisadeProcessPaused
     interval: 1m
     input_series: # delays stay within 3.28 s on a and exceed it once on b
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="1.0935000000000001"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="a", le="1.0935000000000001"}
         values: 0+59x30
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="3.2805000000000004"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="a", le="3.2805000000000004"}
         values: 0+60x30
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="9.841500000000002"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="a", le="9.841500000000002"}
         values: 0+60x30
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="+Inf"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="a", le="+Inf"}
         values: 0+60x30
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="1.0935000000000001"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="b", le="1.0935000000000001"}
         values: 0+60x19 1199+60x10
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="3.2805000000000004"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="b", le="3.2805000000000004"}
         values: 0+60x19 1199+60x10
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="9.841500000000002"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="b", le="9.841500000000002"}
         values: 0+60x30
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="+Inf"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="b", le="+Inf"}
         values: 0+60x30
     alert_rule_test:
       - alertname: PalisadeProcessPaused
@@ -368,17 +368,17 @@ tests:
   - name: PalisadeProcessStarved
     interval: 1m
     input_series: # after 10m, a pauses once, and b is starved
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="0.1215"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="a", le="0.2"}
         values: 0+60x10 659+60x9
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="1.0935"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="a", le="0.4"}
         values: 0+60x20
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="+Inf"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="a", le="+Inf"}
         values: 0+60x20
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="0.1215"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="b", le="0.2"}
         values: 0+60x10 600x9
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="1.0935"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="b", le="0.4"}
         values: 0+60x10 630+30x9
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="+Inf"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="b", le="+Inf"}
         values: 0+60x10 630+30x9
     alert_rule_test:
       - alertname: PalisadeProcessStarved
@@ -388,7 +388,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
-              summary: Node b of w is starved of CPU time; its goroutines wait about 0.9 s to run.
+              summary: Node b of w is starved of CPU time; its goroutines wait about 0.4 s to run.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocessstarved
 
   - name: PalisadeReplicaStalled
@@ -834,11 +834,11 @@ tests:
         values: 0x29 stale _ 0x58
       - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="unavailable"}
         values: 0x29 stale _ 0x58
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="0.0015"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="a", le="0.0015"}
         values: 0+59x29 stale _ 0+59x58
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="0.04050000000000001"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="a", le="0.04050000000000001"}
         values: 0+60x29 stale _ 0+60x58
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="+Inf"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="a", le="+Inf"}
         values: 0+60x29 stale _ 0+60x58
       - series: palisade_commit_duration_seconds_bucket{job="w", instance="a", le="0.013500000000000002"}
         values: 0+95x29 stale _ 0+95x58
@@ -900,11 +900,11 @@ tests:
         values: 0x39 stale _ 0x48
       - series: palisade_acquire_duration_seconds_count{job="w", instance="b", result="unavailable"}
         values: 0x39 stale _ 0x48
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="0.0015"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="b", le="0.0015"}
         values: 0+59x39 stale _ 0+59x48
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="0.04050000000000001"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="b", le="0.04050000000000001"}
         values: 0+60x39 stale _ 0+60x48
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="+Inf"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="b", le="+Inf"}
         values: 0+60x39 stale _ 0+60x48
       - series: palisade_commit_duration_seconds_bucket{job="w", instance="b", le="0.013500000000000002"}
         values: 0+95x39 stale _ 0+95x48
@@ -966,11 +966,11 @@ tests:
         values: 0x49 stale _ 0x38
       - series: palisade_acquire_duration_seconds_count{job="w", instance="c", result="unavailable"}
         values: 0x49 stale _ 0x38
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="c", le="0.0015"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="c", le="0.0015"}
         values: 0+59x49 stale _ 0+59x38
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="c", le="0.04050000000000001"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="c", le="0.04050000000000001"}
         values: 0+60x49 stale _ 0+60x38
-      - series: palisade_schedule_delay_seconds_bucket{job="w", instance="c", le="+Inf"}
+      - series: palisade_scheduling_delay_seconds_bucket{job="w", instance="c", le="+Inf"}
         values: 0+60x49 stale _ 0+60x38
       - series: palisade_commit_duration_seconds_bucket{job="w", instance="c", le="0.013500000000000002"}
         values: 0+95x49 stale _ 0+95x38

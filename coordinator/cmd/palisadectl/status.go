@@ -121,7 +121,7 @@ func diagnose(info admin.Cluster) admin.Diagnosis {
 			Health:   admin.Unavailable,
 			Reason:   "group 1 did not respond",
 			Effect:   "its locks may have stopped, and this status may be stale",
-			NextStep: "repeat the command; if this lasts, check the members' logs, disks and network",
+			NextStep: "repeat the command with --command-timeout 1m; if this lasts, check the members' logs, CPUs, disks and network",
 		}
 	}
 	return d

@@ -24,13 +24,15 @@ const (
 // ResignTimeout returns the time for transferring leadership, given the configured and the
 // effective election timeout.
 //
-// Among starved members, a transfer takes about two effective election timeouts. A leader that
-// exited sooner would have dropped proposals for nothing, and its groups would stop for longer than
+// Among starved members, a transfer takes about two effective election timeouts, and the third is a
+// margin. With a fixed limit, the leader would start a transfer, drop proposals for seconds, and
+// exit before the end. The group would still need an election, and so would stop for longer than
 // after a crash. The additional time is taken from storageStopTimeout.
 func ResignTimeout(configured, effective time.Duration) time.Duration {
 	const (
 		extensionFactor = 3
-		maxExtension    = 18 * time.Second
+		leftForStorage  = 10 * time.Second
+		maxExtension    = storageStopTimeout - leftForStorage
 	)
 	return ResignElections*configured + min(extensionFactor*(effective-configured), maxExtension)
 }

@@ -77,7 +77,7 @@ type ledSet struct {
 // Such a member could receive only some of the groups, and might have to return them.
 //
 // A set with a starved member is left alone too. A transfer could stop a group for seconds there,
-// which its leases may not be able to spare.
+// and leases could expire.
 func (c *Catalog) observe(set ReplicaSet, reports Reports) (s ledSet, ok bool) {
 	if slices.ContainsFunc(set.Nodes, func(node NodeID) bool { return reports[node].Starved }) {
 		return s, false

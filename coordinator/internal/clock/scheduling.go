@@ -15,16 +15,17 @@ import (
 //  1. The application is equally busy in all members. Each message waits a second to be read.
 //  2. The leader's election timeout of one second passes without a response, so it steps down.
 //  3. A candidate needs two seconds to get a vote, and starts anew before that.
-//  4. The group drops all proposals meanwhile. Leases end, although a commit takes four seconds,
-//     and a renewal may take almost ten.
+//  4. The group drops all proposals meanwhile. Leases end. With a stable leader they would survive,
+//     because a commit takes four seconds, and a renewal may take almost ten.
 //
-// The rule against this is that an election timeout lasts at least delaysPerElection scheduling
-// delays. It applies wherever a timeout decides that another process, or a request, has failed. It
-// never applies to the deadline of a lease, so safety does not depend on it.
+// The rule against this is that an election timeout lasts at least delaysPerCommit scheduling
+// delays. It applies to the timeouts after which a leader is replaced, or a request is repeated or
+// given up. It never applies to the deadline of a lease, so safety does not depend on it. Nor does
+// it raise the bound on the duration of Close.
 
 const (
-	// delaysPerElection covers a commit on a follower, which takes four messages and a sync.
-	delaysPerElection = 5
+	// delaysPerCommit covers a commit on a follower, which takes four messages and a sync.
+	delaysPerCommit = 5
 	// maxDelay limits a measurement, which may include a pause of the whole process.
 	maxDelay = 10 * time.Second
 
@@ -49,6 +50,7 @@ type SchedulingMonitor struct {
 	began, ended time.Time // of the latest measurement to begin, and to end
 	estimate     time.Duration
 	peerDelay    time.Duration
+	peerExpires  time.Time // when peerDelay stops counting
 }
 
 // NewSchedulingMonitor returns a monitor that measures the duration of yield. That is
@@ -65,10 +67,6 @@ func (m *SchedulingMonitor) Delay() time.Duration {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.delayLocked()
-}
-
-func (m *SchedulingMonitor) delayLocked() time.Duration {
 	now := time.Now()
 	if m.measuring {
 		return max(m.estimate, min(now.Sub(m.began), maxDelay))
@@ -94,33 +92,39 @@ func (m *SchedulingMonitor) measure() {
 	m.estimate = max(sample, m.estimate-m.estimate/decayDivisor)
 }
 
-// SetPeerDelay records the scheduling delay of the other members that this one needs for a quorum.
+// SetPeerDelay records the scheduling delay of the members that this process needs for a quorum. A
+// member learns that from pings, and a client from responses. It counts for a few times its length,
+// so a client does not remain patient with members that have died.
 func (m *SchedulingMonitor) SetPeerDelay(delay time.Duration) {
 	if m == nil {
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.peerDelay = min(delay, maxDelay)
+	m.peerDelay = min(max(delay, 0), maxDelay)
+	m.peerExpires = time.Now().Add(sampleLifetime + CommitTime(m.peerDelay))
 }
 
-// QuorumDelay returns the longer of Delay and the last argument of SetPeerDelay.
-func (m *SchedulingMonitor) QuorumDelay() time.Duration {
+// PeerDelay returns the last argument of SetPeerDelay, or 0 if that no longer counts.
+func (m *SchedulingMonitor) PeerDelay() time.Duration {
 	if m == nil {
 		return 0
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return max(m.delayLocked(), m.peerDelay)
+	if time.Now().After(m.peerExpires) {
+		return 0
+	}
+	return m.peerDelay
 }
+
+// QuorumDelay returns the longer of Delay and PeerDelay.
+func (m *SchedulingMonitor) QuorumDelay() time.Duration { return max(m.Delay(), m.PeerDelay()) }
 
 // ElectionTimeout returns the effective election timeout of this process.
 func (m *SchedulingMonitor) ElectionTimeout(configured time.Duration) time.Duration {
-	return EffectiveElectionTimeout(configured, m.QuorumDelay())
+	return max(configured, CommitTime(m.QuorumDelay()))
 }
 
-// EffectiveElectionTimeout returns the configured timeout, or five times the scheduling delay if
-// that is longer.
-func EffectiveElectionTimeout(configured, delay time.Duration) time.Duration {
-	return max(configured, delaysPerElection*delay)
-}
+// CommitTime returns how long a commit can take if all members have the given scheduling delay.
+func CommitTime(delay time.Duration) time.Duration { return delaysPerCommit * delay }

@@ -34,7 +34,9 @@ func TestSchedulingMonitor_FollowsLoad(t *testing.T) {
 		require.Equal(t, election, m.ElectionTimeout(election), "idle again")
 		m.SetPeerDelay(time.Second)
 		require.Equal(t, 5*time.Second, m.ElectionTimeout(election), "starved peers")
-		require.Less(t, m.Delay(), election/delaysPerElection, "their delay is not passed on")
+		require.Less(t, m.Delay(), election/delaysPerCommit, "their delay is not passed on")
+		time.Sleep(3 * sampleLifetime)
+		require.Equal(t, election, m.ElectionTimeout(election), "silent peers")
 	})
 }
 

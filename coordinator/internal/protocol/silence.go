@@ -126,8 +126,8 @@ func (p *PeerSilence) Restart(now time.Time) { p.since = now }
 
 // SetSchedulingDelay makes the limit at least delayFactor times the delay; see rule 4.
 //
-// That also withdraws an earlier finding. When a load begins, the limit can pass before the first
-// measurement of the delay has grown.
+// A peer within that limit is no longer silent. When a load begins, the old limit can pass before
+// the first measurement of the delay has grown.
 func (p *PeerSilence) SetSchedulingDelay(now time.Time, delay time.Duration) {
 	p.starvedLimit = delayFactor * delay
 	if now.Sub(p.since) < p.starvedLimit {

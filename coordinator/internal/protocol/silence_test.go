@@ -208,7 +208,7 @@ func TestPeerSilence_EarlierDataKeepsRestart(t *testing.T) {
 	require.Equal(t, want, deadline)
 }
 
-func TestPeerSilence_SchedulingDelayWithdrawsFinding(t *testing.T) {
+func TestPeerSilence_SchedulingDelayEndsSilence(t *testing.T) {
 	p := NewPeerSilence(time.Second)
 	heard := time.Unix(10, 0)
 	p.Heard(heard)

@@ -60,6 +60,8 @@ type Welcome struct {
 	OverQuota bool `cbor:"4,keyasint,omitzero"`
 	// Outage is set if Error is a protocol.OutageError.
 	Outage bool `cbor:"7,keyasint,omitzero"`
+	// PeerDelay is as in Response.
+	PeerDelay time.Duration `cbor:"8,keyasint,omitzero"`
 }
 
 // Op is the type of a request. The values are part of the protocol.
@@ -141,6 +143,10 @@ type Response struct {
 	Seq     uint64 `cbor:"1,keyasint,omitzero"` // numbers the responses of a connection, starting at 1
 	LowDisk bool   `cbor:"2,keyasint,omitzero"` // the member is low on disk space; set in every response
 	More    bool   `cbor:"3,keyasint,omitzero"` // State continues in a later response
+	// PeerDelay is the scheduling delay of the other members, as in clock.SchedulingMonitor. It is
+	// set in every response, and extends the timeouts of a client. It leaves out the member's own
+	// delay, because a client should leave a member that is the only one to be starved.
+	PeerDelay time.Duration `cbor:"17,keyasint,omitzero"`
 
 	Cluster *protocol.Cluster `cbor:"4,keyasint,omitzero"` // a change in the cluster
 

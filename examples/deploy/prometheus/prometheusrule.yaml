@@ -26,8 +26,8 @@ spec:
         - record: instance:palisade_up:member
           expr: palisade_up unless palisade_is_client == 1 unless palisade_is_spare == 1
         # Quantile 1 is the maximum, rounded up to a bucket boundary.
-        - record: instance:palisade_schedule_delay_seconds:max1h
-          expr: histogram_quantile(1, rate(palisade_schedule_delay_seconds_bucket[1h]))
+        - record: instance:palisade_scheduling_delay_seconds:max1h
+          expr: histogram_quantile(1, rate(palisade_scheduling_delay_seconds_bucket[1h]))
         # Excludes the losses that a caller has asked for, whose safety margin is not TTL/10.
         - record: instance:palisade_late_release_seconds:max15m
           expr: histogram_quantile(1, sum without (reason) (rate(palisade_late_release_seconds_bucket{reason!~"max_hold|revoked|closed"}[15m])))
@@ -155,7 +155,7 @@ spec:
             runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecertificatenearlyexpired
 
         - alert: PalisadeProcessPaused
-          expr: instance:palisade_schedule_delay_seconds:max1h > scalar(palisade:ttl_seconds) / 4
+          expr: instance:palisade_scheduling_delay_seconds:max1h > scalar(palisade:ttl_seconds) / 4
           labels:
             severity: warning
           annotations:
@@ -163,7 +163,7 @@ spec:
             runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocesspaused
 
         - alert: PalisadeProcessStarved
-          expr: histogram_quantile(0.8, rate(palisade_schedule_delay_seconds_bucket[2m])) > 0.2
+          expr: histogram_quantile(0.8, rate(palisade_scheduling_delay_seconds_bucket[2m])) > 0.2
           labels:
             severity: warning
           annotations:

@@ -251,7 +251,7 @@ func (b *Batcher) ForgetRoundTrip() { b.roundTrip = 0 }
 //  2. Each session sends a batch every 2 ms, with one command each.
 //  3. The leader writes more bytes for the same commands, and commits take longer still.
 func (b *Batcher) RoomAt(now clock.Instant) (clock.Instant, bool) {
-	if !b.HasRoomForRenewal() {
+	if !b.BelowLimits() {
 		return 0, false
 	}
 	if len(b.inflight) < BaseInflight {
@@ -265,13 +265,14 @@ func (b *Batcher) RoomAt(now clock.Instant) (clock.Instant, bool) {
 	return at, max(now, at) <= late
 }
 
-// HasRoomForRenewal reports whether a batch may be sent because a renewal is due. Unlike RoomAt, it
-// does not ask whether the group is late. With a TTL of 15 seconds, this could happen otherwise:
+// BelowLimits reports whether the number and size of the batches in flight allow another. That
+// suffices for a renewal. Suppose that a renewal also had to wait for RoomAt, with a TTL of 15
+// seconds:
 //
 //  1. The members are starved of CPU time, and a commit takes 7 seconds.
 //  2. A session sends BaseInflight batches at once. Its renewal is due 3.75 seconds later.
 //  3. The renewal waits for those batches, and is confirmed at second 14. The leases ended at 13.5.
-func (b *Batcher) HasRoomForRenewal() bool {
+func (b *Batcher) BelowLimits() bool {
 	if n := len(b.inflight); n > 0 && b.closeFrom != 0 && b.inflight[n-1].Number >= b.closeFrom {
 		return false // see Add
 	}

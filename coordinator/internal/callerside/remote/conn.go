@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
@@ -53,6 +54,9 @@ type Conn struct {
 	queuedBytes atomic.Int64 // of the requests that have not been written; see send
 
 	monitor *monitor // set by Monitor
+
+	firstPeerDelay time.Duration            // as of the handshake
+	scheduling     *clock.SchedulingMonitor // set by ReportPeerDelay; may be nil
 
 	queries, admins chan struct{} // semaphores
 	onCredit        sync.Map      // the last argument of RequestCredit, by group
@@ -115,10 +119,18 @@ func Dial(ctx context.Context, endpoint *netstream.Endpoint, address string, sec
 		admins:  make(chan struct{}, wire.MaxAdmins),
 		reads:   map[uint64]chan wire.Response{},
 
-		nextPageBy: map[statemachine.GroupID]time.Time{},
+		firstPeerDelay: w.PeerDelay,
+		nextPageBy:     map[statemachine.GroupID]time.Time{},
 	}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	return c, nil
+}
+
+// ReportPeerDelay passes the PeerDelay of the handshake, and of each response, to m. It must not be
+// called after Run.
+func (c *Conn) ReportPeerDelay(m *clock.SchedulingMonitor) {
+	c.scheduling = m
+	m.SetPeerDelay(c.firstPeerDelay)
 }
 
 // Run exchanges messages until the connection fails or is closed. It calls the
@@ -393,6 +405,7 @@ func (rr *responseReader) handle(r *wire.Response) error {
 		return fmt.Errorf("%w: got response %d, want %d", wire.ErrProtocol, r.Seq, rr.seq)
 	}
 	c.lowDisk.Store(r.LowDisk)
+	c.scheduling.SetPeerDelay(r.PeerDelay)
 	switch {
 	case r.Group > statemachine.GroupID(c.Cluster.Groups):
 		return fmt.Errorf("%w: unknown group %d", wire.ErrProtocol, r.Group)

@@ -17,7 +17,7 @@ import (
 func (rt *Route) input(fn func(*selector, time.Time)) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	rt.selector.extendTo(rt.ElectionTimeout())
+	rt.selector.setElectionTimeout(rt.ElectionTimeout())
 	fn(&rt.selector, time.Now())
 	if !rt.selector.atRest() {
 		wait.Notify(rt.wake)
@@ -37,7 +37,7 @@ func (rt *Route) run() {
 		rt.useReplacement()
 		v := rt.observe()
 		rt.mu.Lock()
-		rt.selector.extendTo(rt.ElectionTimeout())
+		rt.selector.setElectionTimeout(rt.ElectionTimeout())
 		a := rt.selector.step(time.Now(), v)
 		rt.mu.Unlock()
 

@@ -659,6 +659,9 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.monitor(conn)
+	if r.cfg.Local == nil { // a member learns the delays from pings
+		conn.ReportPeerDelay(r.cfg.Scheduling)
+	}
 	c := conn.Cluster
 	_, listed := c.Members[conn.Node]
 	switch {

@@ -19,6 +19,7 @@ import (
 //	start [member] [unchecked] [round-trip=D]   a new route at time 0; node 1 has passed, unless unchecked
 //	node ID [connected] [silent] [unreachable] [full]
 //	call|renew [attempt=N] [validity=D] [delay=D] [times=N] [confirmed=AFTER]
+//	starve timeout=D                            sets the effective election timeout
 //	leader ID
 //	pass ID
 //	sleep for=D
@@ -68,6 +69,8 @@ func (s *scenario) run(line string) string {
 				s.selector.confirmed(s.now)
 			}
 		}
+	case "starve":
+		s.selector.setElectionTimeout(c.Duration("timeout", 0))
 	case "leader":
 		s.selector.setLeader(sm.NodeID(c.UintArg(0)))
 	case "pass":

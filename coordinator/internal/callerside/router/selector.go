@@ -148,8 +148,8 @@ const (
 	renewalsPerStandby = 5
 )
 
-// extendTo reports the effective election timeout.
-func (s *selector) extendTo(effective time.Duration) { s.extension = effective - s.election }
+// setElectionTimeout sets the effective election timeout.
+func (s *selector) setElectionTimeout(effective time.Duration) { s.extension = effective - s.election }
 
 // elections returns n effective election timeouts.
 func (s *selector) elections(n float64) time.Duration {
@@ -222,7 +222,8 @@ func (s *selector) propose(now time.Time, send session.Send) bool {
 		return false
 	}
 	// An attempt lasts at most an eighth of the TTL. In a starved cluster, a commit can take longer
-	// through any member, and a switch would only add two more messages to each.
+	// through any member. If that made a member leave its own replica, each of its commits would
+	// need two more messages.
 	if s.extension > 0 && waited < s.withinLease(now, s.extension) {
 		return true
 	}

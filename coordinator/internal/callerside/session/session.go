@@ -23,7 +23,7 @@ type Config struct {
 	// Nonce returns a random number for a new batch. Clones of the process must get different ones.
 	Nonce func() statemachine.Nonce
 	// Attempt is the timeout of one proposal. It is capped at an eighth of the
-	// shortest TTL or max hold in use. TTLs must be at least 4*Attempt.
+	// shortest TTL or max hold in use. TTLs must be at least four times its initial value.
 	Attempt time.Duration
 	// Backoff is the delay, before jitter, between AttemptFailed and the retry.
 	Backoff time.Duration
@@ -277,12 +277,13 @@ func (s *Session) Unconfirmed() int {
 // Proposing reports whether a batch or an OpenSession is in flight.
 func (s *Session) Proposing() bool { return s.open != nil || !s.Settled() }
 
-// SetAttempt changes Config.Attempt for the attempts that follow.
-func (s *Session) SetAttempt(attempt time.Duration) { s.cfg.Attempt = attempt }
+// SetAttemptTimeout changes Config.Attempt for the attempts that follow.
+func (s *Session) SetAttemptTimeout(attempt time.Duration) { s.cfg.Attempt = attempt }
 
 // HasBatch reports whether Flush would send a new batch.
 func (s *Session) HasBatch(now clock.Instant) bool {
-	hasRoom := s.batcher.HasRoom(now) || s.renewalDue(now) && s.batcher.HasRoomForRenewal()
+	canRenew := s.renewalDue(now) && s.batcher.BelowLimits()
+	hasRoom := canRenew || s.batcher.HasRoom(now)
 	return !s.stopped && s.ID() != 0 && hasRoom && s.needsBatch(now)
 }
 
@@ -421,7 +422,7 @@ func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
 	// Flush cannot send a renewal while the session is stalled or has too many batches in
 	// flight. The renewal then stays due. If Next returned its time, the driver would call Flush
 	// in a busy loop.
-	if due, active := s.keepalive.RenewAt(); active && s.batcher.HasRoomForRenewal() && !s.stalled(now) {
+	if due, active := s.keepalive.RenewAt(); active && s.batcher.BelowLimits() && !s.stalled(now) {
 		next = min(next, max(now, due))
 	}
 	roomAt, hasRoom := s.batcher.RoomAt(now)

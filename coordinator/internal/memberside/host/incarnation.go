@@ -164,6 +164,7 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 	}
 	server := relay.NewServer(in, in.publisher.describe(c), in.cfg.ClientLimits, in.log)
 	server.MaxTTL = in.cfg.Bootstrap.MaxTTL
+	server.Scheduling = in.cfg.Env.Scheduling
 	server.Lose = in.cfg.Env.Lose
 	in.own = server.Local(in.cfg.Node)
 	in.relay.Store(server)

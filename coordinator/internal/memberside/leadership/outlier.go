@@ -22,7 +22,7 @@ import (
 // least half of the peers. Five consecutive bad intervals make the member slow, and so does a
 // longer period in which more than a third are bad. Ten consecutive good intervals end that
 // state. That number doubles each time the member soon becomes slow again (a relapse), because
-// leading may itself be the cause.
+// leading may itself be the cause. Starved peers raise the minimum; see OutlierDetector.Tolerate.
 
 const (
 	// outlierRatio is how many times faster than this member a peer must be to count against it.

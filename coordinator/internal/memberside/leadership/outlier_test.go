@@ -40,6 +40,18 @@ func run(intervals int, links []time.Duration, local func(member, interval int) 
 	return changes
 }
 
+func TestOutlierDetector_Tolerate(t *testing.T) {
+	for latency, wantSlow := range map[time.Duration]bool{4 * time.Second: false, 6 * time.Second: true} {
+		d := NewOutlierDetector(time.Second)
+		d.Tolerate(5 * time.Second)
+		for range slowScore {
+			d.Receive(2, LatencySample{Latency: ms})
+			d.EndInterval(latency)
+		}
+		require.Equal(t, wantSlow, d.Sample().Slow, "latency %v", latency)
+	}
+}
+
 // silent is the delay of a member that sends no reports.
 const silent = 0
 

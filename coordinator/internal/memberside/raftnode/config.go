@@ -193,7 +193,8 @@ func (t timing) extend(d time.Duration) time.Duration {
 }
 
 // forDragonboat returns the timeout to pass to Dragonboat for a request that may take d. Dragonboat
-// converts it to a number of ticks, so it is extended as they are.
+// divides it by dragonboatTick, so the request ends after d/t.tick() ticks of raftTicker. Those are
+// longer on a starved node, so d itself must not be extended.
 func (t timing) forDragonboat(d time.Duration) time.Duration {
 	const maxTicks = math.MaxInt64 / dragonboatTick
 	return min(d/t.tick(), maxTicks) * dragonboatTick

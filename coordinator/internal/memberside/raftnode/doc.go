@@ -16,7 +16,7 @@
 //
 //   - Dragonboat calls a group a shard and a learner a non-voting replica. Its NodeHost
 //     runs all replicas of a node.
-//   - A tick is Dragonboat's unit of time, a tenth of the election timeout.
+//   - A tick is Dragonboat's unit of time, a tenth of the effective election timeout.
 //   - A step worker is a Dragonboat goroutine that runs Raft and calls logWriter for some
 //     of the groups. An apply worker applies their committed entries. The work that it does
 //     for one group is that group's apply loop.

@@ -87,7 +87,6 @@ func (p *pinger) run(ctx context.Context, latency *latencyMonitor, starvation *s
 	wasIdle := false // at the last ping
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	defer p.scheduling.SetPeerDelay(0) // the process may continue without replicas
 	for {
 		select {
 		case <-ctx.Done():
@@ -100,7 +99,7 @@ func (p *pinger) run(ctx context.Context, latency *latencyMonitor, starvation *s
 		peers := p.groups.peers()
 		withSelf, withoutSelf := p.peerDelays(now)
 		p.scheduling.SetPeerDelay(withSelf)
-		latency.detector.Tolerate(clock.EffectiveElectionTimeout(0, withoutSelf))
+		latency.detector.Tolerate(clock.CommitTime(withoutSelf))
 		latency.step(now, late)
 		starvation.step(now, p.scheduling.Delay())
 		nextCheck := p.findSilent(peers, now, late)
@@ -225,7 +224,7 @@ func (p *pinger) receive(from statemachine.NodeID, ping PingMessage) {
 	peer.ping = ping
 	peer.arrived = time.Now()
 	longestInterval := idlePingIntervals * protocol.PingInterval(p.election)
-	lifetime := 2 * clock.EffectiveElectionTimeout(longestInterval, ping.SchedulingDelay)
+	lifetime := 2 * max(longestInterval, clock.CommitTime(ping.SchedulingDelay))
 	peer.delayExpires = peer.arrived.Add(lifetime)
 }
 
@@ -235,7 +234,7 @@ func (p *pinger) receive(from statemachine.NodeID, ping PingMessage) {
 //
 // The first extends the election timeout. The node's own delay would not suffice: if leader A is
 // idle, and B and C are starved, A would step down for lack of responses. The longest delay would
-// be too much: if only A is starved, B and C must replace it as fast as a frozen leader.
+// be too much: if only A is starved and then fails, B and C must not wait longer to replace it.
 func (p *pinger) peerDelays(now time.Time) (withSelf, withoutSelf time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -19,7 +19,7 @@ const (
 )
 
 // Starved reports whether this process's scheduling delay has recently been long enough to extend
-// the election timeout. It never blocks.
+// the election timeout, and also the default one. It never blocks.
 func (n *Node) Starved() bool { return n != nil && n.starvation.starved.Load() }
 
 // starvationMonitor implements Node.Starved, and logs its changes. Only pinger.run calls step.
@@ -33,7 +33,7 @@ type starvationMonitor struct {
 func (m *starvationMonitor) step(now time.Time, delay time.Duration) {
 	// A delay that extends only a very short election timeout is no cause for a warning.
 	election := max(m.cfg.ElectionTimeout, protocol.DefaultElectionTimeout)
-	starved := clock.EffectiveElectionTimeout(election, delay) > election
+	starved := clock.CommitTime(delay) > election
 	switch {
 	case starved == m.starved.Load():
 		m.differs = time.Time{}

@@ -10,10 +10,10 @@ import (
 )
 
 // dragonboatTick is the tick interval in Dragonboat's configuration. It is so long that
-// Dragonboat's own ticks play no part; see raftTicker.
+// Dragonboat's own ticks cause no election; see raftTicker.
 //
-// Each of them sets back the clock of the requests until our next tick. A request that starts in
-// between may time out early, and its caller repeats it as after any timeout.
+// Once a day, such a tick resets the clock of the requests to Dragonboat's lower count. A request
+// that starts before our next tick may time out early, and is repeated as after any timeout.
 const dragonboatTick = 24 * time.Hour
 
 // raftTicker advances the clocks of the replicas, by one tick in each tenth of the effective
@@ -58,7 +58,8 @@ func (t *raftTicker) run(ctx context.Context) {
 	}
 }
 
-// advance counts a tick, and appends its messages.
+// advance counts a tick, and appends its messages. They include the campaign of a leader that has
+// stepped down too early, and the delayed messages that are due.
 func (t *raftTicker) advance(messages []raftpb.Message) []raftpb.Message {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -46,9 +46,9 @@ func (c Config) sendFrame(stream *netstream.Stream, address, service string, fra
 // were 50% or 70% busy got their locks no sooner.
 const minPolledDelay = 20 * time.Millisecond
 
-// isBusy reports whether the streams from peers should be polled; see netstream.Stream.PollWhile. A
+// shouldPoll reports whether to poll the streams from peers; see netstream.Stream.PollWhile. A
 // commit takes up to four messages, and each would otherwise wait for a whole scheduling delay.
-func (c Config) isBusy() bool { return c.Scheduling.Delay() > minPolledDelay }
+func (c Config) shouldPoll() bool { return c.Scheduling.Delay() > minPolledDelay }
 
 // raftTransport implements Dragonboat's transport on a Network. It is also its own
 // factory, so that it exists before the NodeHost does.
@@ -91,7 +91,7 @@ var (
 // Create implements config.TransportFactory. Dragonboat calls it once, before Start.
 func (t *raftTransport) Create(host config.NodeHostConfig, messages raftio.MessageHandler, chunks raftio.ChunkHandler) raftio.ITransport {
 	*t.rules.local = localDelivery{deployment: host.GetDeploymentID(), handler: messages}
-	t.inbound = &inbound{rules: t.rules, chunks: chunks, failure: t.failure, busy: t.senders.cfg.isBusy}
+	t.inbound = &inbound{rules: t.rules, chunks: chunks, failure: t.failure, shouldPoll: t.senders.cfg.shouldPoll}
 	return t
 }
 
@@ -187,10 +187,10 @@ func (e *batchEncoder) encode(batch raftpb.MessageBatch, send func(frame []byte)
 // inbound decodes the frames from peers and passes them to the rules. An error closes the
 // connection.
 type inbound struct {
-	rules   *messageRules
-	chunks  raftio.ChunkHandler
-	failure *failure
-	busy    func() bool // see Config.isBusy
+	rules      *messageRules
+	chunks     raftio.ChunkHandler
+	failure    *failure
+	shouldPoll func() bool // see Config.shouldPoll
 }
 
 var errInvalidMessage = errors.New("raftnode: invalid message")
@@ -202,7 +202,7 @@ func (i *inbound) receive(stream *netstream.Stream, service string, frame []byte
 	if service == protocol.ServiceSnapshot {
 		return i.receiveChunk(stream.Peer(), frame, stream.Send)
 	}
-	stream.PollWhile(i.busy)
+	stream.PollWhile(i.shouldPoll)
 	i.rules.pinger.recordFrame(stream)
 	return i.receiveMessages(stream.Peer(), frame)
 }

@@ -134,7 +134,7 @@ func (s *Server) describe(ctx context.Context, stale bool) (protocol.AdminResult
 		b.next = nil
 		b.started = time.Now()
 		b.mu.Unlock()
-		bounded, cancel := context.WithTimeout(s.ctx, protocol.ResponseTimeout(s.cluster.ElectionTimeout))
+		bounded, cancel := context.WithTimeout(s.ctx, s.adminTimeout())
 		defer cancel()
 		d.result, d.err = s.replicas.Admin(bounded, protocol.AdminRequest{Stale: stale})
 		close(d.done)

@@ -144,7 +144,7 @@ func (p *proposer) commitDetached(ctx context.Context, change protocol.DetachedC
 	var result protocol.AdminResult
 	finished := make(chan error, 1)
 	commit := func(done func(error)) {
-		bounded, cancel := context.WithTimeout(s.ctx, protocol.ResponseTimeout(s.cluster.ElectionTimeout))
+		bounded, cancel := context.WithTimeout(s.ctx, s.adminTimeout())
 		defer cancel()
 		err := ctx.Err()
 		if err == nil {

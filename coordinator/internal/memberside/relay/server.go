@@ -42,6 +42,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/fair"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
@@ -95,6 +96,8 @@ type Server struct {
 	MaxTTL time.Duration
 	// Lose is hooks.Env.Lose. It must not change after the first call of Serve either.
 	Lose hooks.LoseFunc
+	// Scheduling is hooks.Env.Scheduling, or nil. The same applies to it.
+	Scheduling *clock.SchedulingMonitor
 
 	replicas    protocol.Replicas
 	cluster     protocol.Cluster // as of NewServer
@@ -167,6 +170,17 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		s.attaching = append(s.attaching, fair.NewSemaphore(1))
 	}
 	return s
+}
+
+// adminTimeout returns the time that an administrative request may take.
+func (s *Server) adminTimeout() time.Duration {
+	return protocol.ResponseTimeout(s.Scheduling.ElectionTimeout(s.cluster.ElectionTimeout))
+}
+
+// peerDelay returns wire.Response.PeerDelay. It is rounded down, so that idle members omit it.
+func (s *Server) peerDelay() time.Duration {
+	const resolution = 20 * time.Millisecond
+	return s.Scheduling.PeerDelay().Truncate(resolution)
 }
 
 // evaluationSlots returns the capacity of Server.evaluating, which leaves half of the processors to

@@ -116,7 +116,7 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 }
 
 func (c *serverConn) serve(request *netstream.Request) {
-	welcome := wire.Encode(wire.Welcome{Cluster: *c.cluster()})
+	welcome := wire.Encode(wire.Welcome{Cluster: *c.cluster(), PeerDelay: c.s.peerDelay()})
 	size := 3 * len(welcome) // the transport copies it into its hello, and that into a frame
 	c.buffered.Add(size)
 	var err error
@@ -500,6 +500,7 @@ func (c *serverConn) encode(frame *bytes.Buffer, o *outgoing) error {
 		c.clusterQueued.Store(false)
 		o.Cluster = c.cluster()
 	}
+	o.PeerDelay = c.s.peerDelay()
 	o.LowDisk = c.s.replicas.Accepting() != nil
 	before := frame.Cap()
 	err := wire.AppendResponse(frame, &o.Response, o.result)

@@ -78,8 +78,6 @@ func TestStarvation_KeepsLeases(t *testing.T) {
 			setSchedulingDelay(starvedDelay, c.Nodes()...)
 			time.Sleep(duration)
 			assert.Equal(t, terms, termsOf(c.Node(1)), "terms")
-			warnings := admin.DescribeLocal(c.Node(1).Coordinator()).Warnings
-			assert.Contains(t, fmt.Sprint(warnings), "starved of CPU time")
 		},
 		"intermittent": func(t *testing.T, c *harness.Cluster) {
 			const longestPhase = int64(2 * coordinator.DefaultTTL)
@@ -109,6 +107,22 @@ func TestStarvation_KeepsLeases(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A client such as palisadectl is idle, so it must learn the scheduling delay from the members.
+func TestStarvation_IdleClientReadsStatus(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newActiveCluster(t)
+		setSchedulingDelay(starvedDelay, c.Nodes()...)
+		time.Sleep(coordinator.DefaultTTL)
+		client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TTL = coordinator.DefaultTTL })
+		status, err := admin.Describe(t.Context(), client.Coordinator())
+		require.NoError(t, err)
+		require.False(t, status.Stale)
+		require.Contains(t, fmt.Sprint(status.Warnings), "starved of CPU time")
+	})
 }
 
 // waitReplaced waits until all groups have another leader, and returns how long that took.
