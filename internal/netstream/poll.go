@@ -40,7 +40,7 @@ func (c *polledConn) Read(p []byte) (int, error) {
 	return c.TCPConn.Read(p)
 }
 
-// wouldBlock reports false after any error, which the read then returns.
+// wouldBlock reports false after any error, so that the read fails too.
 func (c *polledConn) wouldBlock() (blocks bool) {
 	if raw, err := c.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) { blocks = osutil.ReadWouldBlock(fd) })

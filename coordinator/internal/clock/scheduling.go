@@ -26,8 +26,8 @@ import (
 const (
 	// delaysPerCommit covers a commit on a follower, which takes four messages and a sync.
 	delaysPerCommit = 5
-	// maxDelay limits a measurement, which may include a pause of the whole process.
-	maxDelay = 10 * time.Second
+	// MaxSchedulingDelay limits a measurement, which may include a pause of the whole process.
+	MaxSchedulingDelay = 10 * time.Second
 
 	// sampleInterval is the shortest time between the starts of two measurements.
 	sampleInterval = 90 * time.Millisecond
@@ -69,7 +69,7 @@ func (m *SchedulingMonitor) Delay() time.Duration {
 	defer m.mu.Unlock()
 	now := time.Now()
 	if m.measuring {
-		return max(m.estimate, min(now.Sub(m.began), maxDelay))
+		return max(m.estimate, min(now.Sub(m.began), MaxSchedulingDelay))
 	}
 	if now.Sub(m.ended) > sampleLifetime {
 		m.estimate = 0
@@ -88,7 +88,7 @@ func (m *SchedulingMonitor) measure() {
 	defer m.mu.Unlock()
 	m.measuring = false
 	m.ended = time.Now()
-	sample := min(m.ended.Sub(m.began), maxDelay)
+	sample := min(m.ended.Sub(m.began), MaxSchedulingDelay)
 	m.estimate = max(sample, m.estimate-m.estimate/decayDivisor)
 }
 
@@ -101,7 +101,7 @@ func (m *SchedulingMonitor) SetPeerDelay(delay time.Duration) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.peerDelay = min(max(delay, 0), maxDelay)
+	m.peerDelay = min(max(delay, 0), MaxSchedulingDelay)
 	m.peerExpires = time.Now().Add(sampleLifetime + CommitTime(m.peerDelay))
 }
 

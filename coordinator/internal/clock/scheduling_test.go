@@ -46,7 +46,7 @@ func TestSchedulingMonitor_ForgetsPause(t *testing.T) {
 		m := NewSchedulingMonitor(func() { <-resume })
 		m.Delay()
 		time.Sleep(time.Hour)
-		require.Equal(t, maxDelay, m.Delay())
+		require.Equal(t, MaxSchedulingDelay, m.Delay())
 		close(resume)
 		time.Sleep(2 * sampleLifetime)
 		require.Zero(t, m.Delay())

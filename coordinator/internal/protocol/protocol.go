@@ -179,6 +179,9 @@ func (e OutageError) Error() string { return string(e) }
 // ErrNoMemberReached ends the errors of a client that has never connected.
 var ErrNoMemberReached = errors.New("check that the members are running, and that this client has their addresses as its seeds")
 
+// ErrRequestTimeout means that Raft has stopped tracking a proposal or read, which may yet succeed.
+var ErrRequestTimeout = errors.New("timeout")
+
 // ErrOverQuota means that a member has refused a query or connection because of a quota. The member
 // is healthy.
 var ErrOverQuota = errors.New("quota exceeded")

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"errors"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -137,7 +138,9 @@ func (m *localMember) Propose(group statemachine.GroupID, batch []byte, timeout 
 		batch = m.open
 	}
 	m.replicas.Propose(group, batch, timeout, func(err error) {
-		if err != nil {
+		// The session has its own timer. Raft's timeouts can come early, and would then mark
+		// healthy leases as at risk; see dragonboatTick in package raftnode.
+		if err != nil && !errors.Is(err, protocol.ErrRequestTimeout) {
 			failed()
 		}
 	})

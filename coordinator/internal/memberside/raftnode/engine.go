@@ -11,6 +11,7 @@ import (
 	"github.com/lni/dragonboat/v4"
 	"github.com/lni/dragonboat/v4/config"
 
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -245,7 +246,7 @@ func resultError(result dragonboat.RequestResult) error {
 	case result.Terminated():
 		return ErrClosed
 	case result.Timeout():
-		return fmt.Errorf("%w: %w", ErrNotReady, dragonboat.ErrTimeout)
+		return fmt.Errorf("%w: %w", ErrNotReady, protocol.ErrRequestTimeout)
 	}
 	return errDropped
 }

@@ -58,7 +58,9 @@ func (l *listener) SnapshotCreated(info raftio.SnapshotInfo) {
 // SendSnapshotStarted implements raftio.ISystemEventListener.
 func (l *listener) SendSnapshotStarted(info raftio.SnapshotInfo) {
 	if r := l.groups.get(info.ShardID); r != nil {
-		r.lag.observeSnapshot(catalog.ReplicaID(info.ReplicaID), true) // ReplicaID is the recipient
+		recipient := catalog.ReplicaID(info.ReplicaID)
+		r.lag.observeSnapshot(recipient, true)
+		l.ticker.snapshotStarted(snapshotTarget{r, recipient})
 	}
 }
 
@@ -70,8 +72,9 @@ func (l *listener) SendSnapshotAborted(info raftio.SnapshotInfo) { l.endSnapshot
 
 func (l *listener) endSnapshot(info raftio.SnapshotInfo, failed bool) {
 	if r := l.groups.get(info.ShardID); r != nil {
-		r.lag.observeSnapshot(catalog.ReplicaID(info.ReplicaID), false)
-		l.ticker.reportSnapshot(r, info.ReplicaID, failed)
+		recipient := catalog.ReplicaID(info.ReplicaID)
+		r.lag.observeSnapshot(recipient, false)
+		l.ticker.snapshotEnded(snapshotTarget{r, recipient}, failed)
 	}
 }
 

@@ -100,7 +100,7 @@ func (n *Node) open() error {
 
 	rules := newMessageRules(cfg, n.groups)
 	raft := newRaftTransport(cfg, rules)
-	ticker := &raftTicker{groups: n.groups, local: rules.local, timing: cfg.timing()}
+	ticker := newRaftTicker(cfg, n.groups, rules.local)
 	events := newListener(n.groups, ticker, rules.pinger.elected)
 	hostConfig := cfg.hostConfig(events, raft)
 	logs := newLogFactory(cfg, hostConfig.Expert.LogDBFactory, rules)

@@ -223,9 +223,23 @@ func (p *pinger) receive(from statemachine.NodeID, ping PingMessage) {
 	peer := p.peerLocked(from)
 	peer.ping = ping
 	peer.arrived = time.Now()
-	longestInterval := idlePingIntervals * protocol.PingInterval(p.election)
-	lifetime := 2 * max(longestInterval, clock.CommitTime(ping.SchedulingDelay))
-	peer.delayExpires = peer.arrived.Add(lifetime)
+	peer.ping.SchedulingDelay = min(ping.SchedulingDelay, clock.MaxSchedulingDelay)
+	peer.delayExpires = peer.arrived.Add(p.delayLifetime(peer.ping))
+}
+
+// delayLifetime returns how long the scheduling delay in a ping counts. That is twice the time until
+// the next ping. It must be well below the election timeout for a leader that is not starved:
+//
+//  1. Leader A and follower B are not starved, but C is. A fails.
+//  2. A's delay still counts, so B's election timer expires, and C refuses B's PreVote request.
+//  3. C suspects A too, but Dragonboat ignores the early campaign of a replica in PreVote. The group
+//     waits for B's next timeout, which C's delay has extended by then.
+func (p *pinger) delayLifetime(ping PingMessage) time.Duration {
+	interval := protocol.PingInterval(p.election)
+	if ping.Idle {
+		interval *= idlePingIntervals
+	}
+	return 2 * (interval + clock.CommitTime(ping.SchedulingDelay))
 }
 
 // peerDelays returns the scheduling delay of the slowest peer in the fastest quorum with this node,

@@ -131,7 +131,7 @@ func TestRead(t *testing.T) {
 			require.ErrorIs(t, err, ErrNotReady)
 			require.ErrorContains(t, err, "group 1")
 			if limit > election {
-				require.True(t, errors.Is(err, dragonboat.ErrTimeout) || errors.Is(err, dragonboat.ErrShardNotReady),
+				require.True(t, errors.Is(err, protocol.ErrRequestTimeout) || errors.Is(err, dragonboat.ErrShardNotReady),
 					"cause missing from %q", err)
 			}
 		}

@@ -664,3 +664,37 @@ func TestFollower(t *testing.T) {
 		require.True(t, f.acceptHeartbeatResp(time.Second))
 	})
 }
+
+// The leader's report of a failed snapshot is due while forwarded proposals fill its message queue.
+func TestSnapshot_ReportIsRepeated(t *testing.T) {
+	simulate(t, "full queue", func(t *testing.T) {
+		const proposals = 3000 // Dragonboat queues 1,024 messages
+		var stalledUntil atomic.Int64
+		c := startSlow(t, shortLog(), withConfig(func(cfg *Config) {
+			if cfg.Node == 1 {
+				cfg.OnLogWrite = func(int, bool) { time.Sleep(time.Until(time.Unix(0, stalledUntil.Load()))) }
+			}
+		}))
+		fillQueue := func() {
+			time.Sleep(election * 45 / 100)
+			stalledUntil.Store(time.Now().Add(election * 75 / 100).UnixNano())
+			follower := c.peers[2]
+			batch := follower.encode(1)
+			for range proposals {
+				follower.node.Propose(1, batch, testTimeout, func(error) {})
+				time.Sleep(election / 2 / proposals)
+			}
+		}
+		var frames atomic.Int64
+		c.leader.transport().snapshots.cfg.Intercept = func(_, _ string, frame []byte, send func([]byte) error) error {
+			if frames.Add(1) == 1 {
+				go fillQueue()
+				return os.ErrDeadlineExceeded
+			}
+			return send(frame)
+		}
+		c.needSnapshot(0, 0)
+		time.Sleep(30 * election)
+		require.Equal(t, c.leader.node.Stats(1).AppliedIndex, c.slow.node.Stats(1).AppliedIndex)
+	})
+}

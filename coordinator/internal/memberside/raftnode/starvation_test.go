@@ -119,3 +119,16 @@ func TestStarvation_IsNotReportedAsSlowDisk(t *testing.T) {
 		require.False(t, p.node.Starved())
 	})
 }
+
+func TestStarvation_FailedLeaderStopsCounting(t *testing.T) {
+	simulate(t, "one starved follower", func(t *testing.T) {
+		c := startStarvable(t)
+		c.starve(starvedDelay, 3)
+		time.Sleep(10 * election)
+		idle := c.peers[2].node.cfg.Scheduling
+		require.Zero(t, idle.PeerDelay())
+		c.network.Isolate(c.address(1))
+		time.Sleep(election * 8 / 10) // its election timer has not expired yet
+		require.Equal(t, starvedDelay, idle.PeerDelay())
+	})
+}

@@ -7,14 +7,17 @@ import (
 	"time"
 
 	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
 // dragonboatTick is the tick interval in Dragonboat's configuration. It is so long that
-// Dragonboat's own ticks cause no election; see raftTicker.
+// Dragonboat's own ticks cause no election; see raftTicker. It is no longer, because Dragonboat
+// keeps a record of each snapshot for ten of them, and scans those records at every step.
 //
-// Once a day, such a tick resets the clock of the requests to Dragonboat's lower count. A request
-// that starts before our next tick may time out early, and is repeated as after any timeout.
-const dragonboatTick = 24 * time.Hour
+// Each such tick resets the clock of the requests to Dragonboat's lower count. A request
+// that starts before our next tick may time out early; see protocol.ErrRequestTimeout.
+const dragonboatTick = time.Hour
 
 // raftTicker advances the clocks of the replicas, by one tick in each tenth of the effective
 // election timeout; see clock.SchedulingMonitor. Dragonboat's own ticker cannot change its rate.
@@ -25,14 +28,13 @@ type raftTicker struct {
 	local  *localDelivery
 	timing timing
 
-	mu      sync.Mutex
-	count   uint64 // of the ticks so far
-	delayed []delayedMessage
+	mu        sync.Mutex
+	count     uint64 // of the ticks so far
+	snapshots map[snapshotTarget]*snapshotReport
 }
 
-type delayedMessage struct {
-	raftpb.Message
-	due uint64 // a value of raftTicker.count
+func newRaftTicker(cfg Config, groups groupTable, local *localDelivery) *raftTicker {
+	return &raftTicker{groups: groups, local: local, timing: cfg.timing(), snapshots: map[snapshotTarget]*snapshotReport{}}
 }
 
 // run delivers ticks until ctx ends. It does not make up for those that it misses while it waits
@@ -59,7 +61,7 @@ func (t *raftTicker) run(ctx context.Context) {
 }
 
 // advance counts a tick, and appends its messages. They include the campaign of a leader that has
-// stepped down too early, and the delayed messages that are due.
+// stepped down too early, and the reports of snapshots that are due.
 func (t *raftTicker) advance(messages []raftpb.Message) []raftpb.Message {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -71,21 +73,64 @@ func (t *raftTicker) advance(messages []raftpb.Message) []raftpb.Message {
 			messages = append(messages, newTimeoutNowMessage(uint64(r.group), uint64(r.id), uint64(r.id), term))
 		}
 	}
-	for len(t.delayed) > 0 && t.delayed[0].due <= t.count {
-		messages = append(messages, t.delayed[0].Message)
-		t.delayed = slices.Delete(t.delayed, 0, 1)
+	for to, report := range t.snapshots {
+		if report.running > 0 || t.count < report.due {
+			continue
+		}
+		messages = append(messages, newSnapshotStatusMessage(to.sender, uint64(to.follower), report.failed))
+		report.due = t.count + electionTicks
+		if !to.isCurrent() {
+			delete(t.snapshots, to)
+		}
 	}
 	return messages
 }
 
-// reportSnapshot tells r after an election timeout that it has finished sending a snapshot.
+// snapshotTarget is a follower to which a local replica has sent a snapshot.
+type snapshotTarget struct {
+	sender   *replica
+	follower catalog.ReplicaID
+}
+
+// isCurrent reports whether the local replica still leads that follower.
+func (s snapshotTarget) isCurrent() bool {
+	_, leads := s.sender.leader.get()
+	isFollower := func(r catalog.Replica) bool { return r.ID == s.follower }
+	return leads && s.sender.ctx.Err() == nil && slices.ContainsFunc(s.sender.layout().Replicas, isFollower)
+}
+
+// A snapshotReport tells a leader that it has finished sending a snapshot. The leader sends the
+// follower nothing until it has that report, or the follower's response, which may never come.
+// Dragonboat makes the same report, but delays it by ten of its own ticks.
 //
-// A leader sends a follower nothing until it has that report, or the follower's response, which may
-// never come. Dragonboat makes the same report, but delays it by ten of its own ticks. A leader
-// starts no further snapshot for the follower meanwhile, which bounds t.delayed.
-func (t *raftTicker) reportSnapshot(r *replica, follower uint64, failed bool) {
+// The report is repeated after every election timeout, because Dragonboat drops a message if its
+// queue is full. A leader ignores a report for which it does not wait.
+type snapshotReport struct {
+	running int // snapshots being sent; briefly -1, because Dragonboat can announce a failure first
+	failed  bool
+	due     uint64 // a value of raftTicker.count
+}
+
+// snapshotStarted holds back the reports for a follower until snapshotEnded is called.
+func (t *raftTicker) snapshotStarted(to snapshotTarget) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	report := newSnapshotStatusMessage(r, follower, failed)
-	t.delayed = append(t.delayed, delayedMessage{Message: report, due: t.count + electionTicks})
+	t.reportLocked(to).running++
+}
+
+// snapshotEnded schedules the reports for a follower.
+func (t *raftTicker) snapshotEnded(to snapshotTarget, failed bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	report := t.reportLocked(to)
+	report.running--
+	report.failed = failed
+	report.due = t.count + electionTicks
+}
+
+func (t *raftTicker) reportLocked(to snapshotTarget) *snapshotReport {
+	if t.snapshots[to] == nil {
+		t.snapshots[to] = &snapshotReport{}
+	}
+	return t.snapshots[to]
 }
