@@ -113,7 +113,7 @@ func (d *OutlierDetector) SetRoundTrip(to statemachine.NodeID, roundTrip time.Du
 	}
 }
 
-// Tolerate sets a latency up to which no interval is bad, because the peers are starved of CPU time.
+// Tolerate sets a latency up to which no interval is bad, because the peers are starved.
 //
 // Suppose that leader A and follower B are starved, and C is idle. A is much slower than half of
 // its peers. But every quorum has A or B, so another leader would gain little, and the transfer

@@ -103,8 +103,8 @@ func (v *leaderView) recordResponse(term uint64) {
 }
 
 // steppedDownEarly reports whether the replica has given up the leadership of its current term for
-// lack of a quorum, although a follower has responded within maxAge. It should then campaign at once.
-// Otherwise:
+// lack of a quorum, although a follower has responded within maxAge. It should then campaign at
+// once. Otherwise:
 //
 //  1. Leader A is idle, and a load begins on B and C. For over a second, they send neither a
 //     response nor the ping that would extend A's election timeout. A steps down.

@@ -227,13 +227,14 @@ func (p *pinger) receive(from statemachine.NodeID, ping PingMessage) {
 	peer.delayExpires = peer.arrived.Add(p.delayLifetime(peer.ping))
 }
 
-// delayLifetime returns how long the scheduling delay in a ping counts. That is twice the time until
-// the next ping. It must be well below the election timeout for a leader that is not starved:
+// delayLifetime returns how long the scheduling delay in a ping counts. That is twice the time
+// until the next ping. For a leader that is not starved, it must be well below the election
+// timeout:
 //
 //  1. Leader A and follower B are not starved, but C is. A fails.
 //  2. A's delay still counts, so B's election timer expires, and C refuses B's PreVote request.
-//  3. C suspects A too, but Dragonboat ignores the early campaign of a replica in PreVote. The group
-//     waits for B's next timeout, which C's delay has extended by then.
+//  3. C suspects A too, but Dragonboat ignores the early campaign of a replica in PreVote. The
+//     group waits for B's next timeout, which C's delay has extended by then.
 func (p *pinger) delayLifetime(ping PingMessage) time.Duration {
 	interval := protocol.PingInterval(p.election)
 	if ping.Idle {

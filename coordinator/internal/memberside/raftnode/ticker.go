@@ -12,8 +12,8 @@ import (
 )
 
 // dragonboatTick is the tick interval in Dragonboat's configuration. It is so long that
-// Dragonboat's own ticks cause no election; see raftTicker. It is no longer, because Dragonboat
-// keeps a record of each snapshot for ten of them, and scans those records at every step.
+// Dragonboat's own ticks cause no election; see raftTicker. A still longer one would waste CPU
+// time: Dragonboat keeps a record of each snapshot for ten ticks, and scans those at every step.
 //
 // Each such tick resets the clock of the requests to Dragonboat's lower count. A request
 // that starts before our next tick may time out early; see protocol.ErrRequestTimeout.
@@ -74,6 +74,10 @@ func (t *raftTicker) advance(messages []raftpb.Message) []raftpb.Message {
 		}
 	}
 	for to, report := range t.snapshots {
+		if to.sender.ctx.Err() != nil { // the replica is gone, and so gets no snapshotEnded
+			delete(t.snapshots, to)
+			continue
+		}
 		if report.running > 0 || t.count < report.due {
 			continue
 		}
@@ -96,7 +100,7 @@ type snapshotTarget struct {
 func (s snapshotTarget) isCurrent() bool {
 	_, leads := s.sender.leader.get()
 	isFollower := func(r catalog.Replica) bool { return r.ID == s.follower }
-	return leads && s.sender.ctx.Err() == nil && slices.ContainsFunc(s.sender.layout().Replicas, isFollower)
+	return leads && slices.ContainsFunc(s.sender.layout().Replicas, isFollower)
 }
 
 // A snapshotReport tells a leader that it has finished sending a snapshot. The leader sends the
