@@ -108,8 +108,8 @@ type Config struct {
 
 // effectiveElectionTimeout is ElectionTimeout, or more while the members are starved; see
 // clock.SchedulingMonitor.
-func (c *Config) effectiveElectionTimeout() time.Duration {
-	return c.Env.Scheduling.ElectionTimeout(c.ElectionTimeout)
+func (cfg *Config) effectiveElectionTimeout() time.Duration {
+	return cfg.Env.Scheduling.ElectionTimeout(cfg.ElectionTimeout)
 }
 
 // FileSystems is the type of hooks.Env.FileSystems. A nil field selects the operating system's
