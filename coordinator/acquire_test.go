@@ -389,10 +389,10 @@ func TestAcquire_NoQuorum(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		step(t, "WaitReady names the group", func() {
+		step(t, "WaitAvailable names the group", func() {
 			short, cancel := context.WithTimeout(context.Background(), harness.ElectionTimeout)
 			defer cancel()
-			err := co.WaitReady(short)
+			err := co.WaitAvailable(short)
 			require.ErrorIs(t, err, coordinator.ErrUnavailable)
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			require.ErrorContains(t, err, "group 1")

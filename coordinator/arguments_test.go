@@ -264,7 +264,7 @@ func (b *invalidCalls) contexts() (cases []invalidCall) {
 			invalidCall{"Watch", func() error { return watchErr(bad.ctx, b.co, "key") }, bad.wantErr, bad.wantText},
 			invalidCall{"List", func() error { return listErr(bad.ctx, b.co, "") }, bad.wantErr, bad.wantText},
 			invalidCall{"Revoke", func() error { return b.co.Revoke(bad.ctx, "held", b.lease.Token(), "reason") }, bad.wantErr, bad.wantText},
-			invalidCall{"WaitReady", func() error { return b.co.WaitReady(bad.ctx) }, bad.wantErr, bad.wantText},
+			invalidCall{"WaitAvailable", func() error { return b.co.WaitAvailable(bad.ctx) }, bad.wantErr, bad.wantText},
 			invalidCall{"EnsureRemaining", func() error { return b.lease.EnsureRemaining(bad.ctx, harness.TTL*85/100) }, bad.wantErr, bad.wantText},
 			invalidCall{"EnsureRemaining", func() error { return b.set.EnsureRemaining(bad.ctx, 0) }, bad.wantErr, bad.wantText})
 	}

@@ -39,7 +39,7 @@ func openForBenchmark(b *testing.B, observers ...func() coordinator.Observer) (n
 		nodes = append(nodes, c)
 	}
 	for _, c := range nodes {
-		require.NoError(b, c.WaitReady(context.Background()))
+		require.NoError(b, c.WaitAvailable(context.Background()))
 	}
 	return nodes
 }

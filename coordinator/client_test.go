@@ -114,7 +114,7 @@ func TestConnect_TLS(t *testing.T) {
 			co := connect(t, tt.cluster, tt.files)
 			_, err := co.Acquire(ctx, "key")
 			require.NoError(t, ctx.Err(), "Acquire kept waiting: %v", err)
-			for _, err := range []error{err, co.WaitReady(ctx), co.Ready(), co.Status().Peers[0].Err} {
+			for _, err := range []error{err, co.WaitAvailable(ctx), co.Available(), co.Status().Peers[0].Err} {
 				var rejected *protocol.PeerRejectedError
 				require.ErrorAs(t, err, &rejected)
 				require.Equal(t, tt.want, rejected.Reason, "%v", err)
@@ -141,7 +141,7 @@ func startCalls(ctx context.Context, co *coordinator.Coordinator) map[string]<-c
 		"Watch":         func() error { return watchErr(ctx, co, "a") },
 		"List":          func() error { return listErr(ctx, co, "") },
 		"Revoke":        func() error { return co.Revoke(ctx, "a", 1, "reason") },
-		"WaitReady":     func() error { return co.WaitReady(ctx) },
+		"WaitAvailable": func() error { return co.WaitAvailable(ctx) },
 	} {
 		results[name] = harness.Go(call)
 	}
@@ -166,10 +166,10 @@ func TestClient_NeverConnected(t *testing.T) {
 			require.ErrorIs(t, err, coordinator.ErrUnavailable, name)
 			require.ErrorContains(t, err, "cannot reach members:7400: no such host; check that the members are running", name)
 			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err), name)
-			blocks := strings.HasPrefix(name, "Acquire") || name == "Do" || name == "WaitReady" || name == "Watch"
+			blocks := strings.HasPrefix(name, "Acquire") || name == "Do" || name == "WaitAvailable" || name == "Watch"
 			require.Equal(t, blocks, errors.Is(err, context.DeadlineExceeded), name)
 		}
-		require.ErrorIs(t, co.Ready(), coordinator.ErrUnavailable)
+		require.ErrorIs(t, co.Available(), coordinator.ErrUnavailable)
 		require.NoError(t, co.Live())
 		status := co.Status()
 		require.Zero(t, status.ClusterID)
@@ -241,7 +241,7 @@ func TestClientLimits(t *testing.T) {
 			second := c.AddClient()
 			waiting := second.StartAcquire(t, "a")
 			c.WaitFor(t, func() bool { return len(second.Status().Peers) > 0 })
-			require.ErrorContains(t, second.Coordinator().Ready(), "MaxConnections")
+			require.ErrorContains(t, second.Coordinator().Available(), "MaxConnections")
 			first.Close()
 			harness.RequireHeld(t, waiting.Lease())
 		})
@@ -265,7 +265,7 @@ func TestClient_ClusterChanged(t *testing.T) {
 		c.Isolate(n.ID())
 		waiting[0].RequireBlocked()
 		release := harness.Go(func() error { return released.Release(ctx) })
-		ready := harness.Go(func() error { return co.WaitReady(ctx) })
+		ready := harness.Go(func() error { return co.WaitAvailable(ctx) })
 		harness.Receive(t, released.Done())
 
 		plan, err := admin.PlanRecovery(ctx, c.Node(1).Coordinator(), admin.RecoveryOptions{Replace: true})

@@ -77,5 +77,5 @@ func testCloseOnFullDisk(t *testing.T) {
 	time.Sleep(member.DefaultElectionTimeout)
 	c = open(env)
 	defer func() { require.NoError(t, c.Close()) }()
-	require.NoError(t, c.WaitReady(t.Context()))
+	require.NoError(t, c.WaitAvailable(t.Context()))
 }

@@ -26,7 +26,7 @@ func TestClose_UnblocksCallsWithoutQuorum(t *testing.T) {
 			func() error { _, err := co.Acquire(ctx, "free"); return err },
 			func() error { _, err := co.Acquire(ctx, "free", coordinator.WithRequestID("id")); return err },
 			func() error { _, err := co.AcquireAll(ctx, []string{"a", "b", "c"}); return err },
-			func() error { return co.WaitReady(ctx) },
+			func() error { return co.WaitAvailable(ctx) },
 			func() error { return lease.EnsureRemaining(ctx, harness.TTL*9/10-time.Second) },
 			func() error {
 				return co.Do(ctx, "held", func(context.Context, *coordinator.Lease) error { return nil })

@@ -19,7 +19,7 @@ import (
 // in the new cluster; see [ErrClusterChanged].
 //
 // Connect does not wait for a connection. Calls that need one, such as Acquire and
-// [Coordinator.WaitReady], wait for it. If the seeds reject the client, for example
+// [Coordinator.WaitAvailable], wait for it. If the seeds reject the client, for example
 // because of its certificate, those calls fail at once with an error that matches
 // both [ErrPeerRejected] and [ErrUnavailable]. Once the client has connected, it
 // treats a rejection like any other outage.

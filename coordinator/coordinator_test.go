@@ -38,7 +38,7 @@ func TestFatalError_EndsAllRequests(t *testing.T) {
 		require.ErrorIs(t, held.Err(), ErrLeaseLost)
 		require.ErrorIs(t, held.Err(), errInjected)
 		_, tryErr := c.TryAcquire(t.Context(), "other")
-		for _, err := range []error{<-waiting, <-releasing, tryErr, c.Ready()} {
+		for _, err := range []error{<-waiting, <-releasing, tryErr, c.Available()} {
 			require.ErrorIs(t, err, ErrClosed)
 			require.ErrorIs(t, err, errInjected)
 		}
@@ -89,7 +89,7 @@ func TestErrors_ReadTimeoutNamesLastFailure(t *testing.T) {
 		defer cancel()
 		_, inspectErr := c.Inspect(ctx, key1)
 		_, lookupErr := c.LookupRequest(ctx, key1, "id")
-		for _, err := range []error{inspectErr, lookupErr, c.WaitReady(ctx)} {
+		for _, err := range []error{inspectErr, lookupErr, c.WaitAvailable(ctx)} {
 			require.ErrorIs(t, err, ErrUnavailable)
 			require.ErrorContains(t, err, errInjected.Error())
 		}

@@ -21,7 +21,7 @@ func TestError_Format(t *testing.T) {
 	cause := errors.New("why")
 	require.EqualError(t, &Error{"Acquire", "key", OutcomeNotApplied, cause}, `palisade: Acquire "key": why`)
 	require.EqualError(t, &Error{"Do", "a\x00", OutcomeApplied, cause}, `palisade: Do "a\x00": why`)
-	require.EqualError(t, &Error{Op: "WaitReady", Err: cause}, `palisade: WaitReady: why`)
+	require.EqualError(t, &Error{Op: "WaitAvailable", Err: cause}, `palisade: WaitAvailable: why`)
 	require.ErrorIs(t, fmt.Errorf("wrapped: %w", &Error{Err: cause}), cause)
 	require.Equal(t, OutcomeUnknown, (&Error{}).Outcome)
 

@@ -409,7 +409,7 @@ func Example_cluster() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if err := c.WaitReady(ctx); err != nil {
+	if err := c.WaitAvailable(ctx); err != nil {
 		log.Print(err) // not fatal: Acquire also waits for a quorum
 	}
 	if err := exportEveryMinute(ctx, c); err != nil {

@@ -49,7 +49,7 @@ func TestFailover_BlackHoledLinkToLeader(t *testing.T) {
 		harness.RequireHeld(t, lease)
 		harness.Release(t, n.Acquire(t, "{key}other"))
 		require.Equal(t, lease.Token(), n.Inspect(t, "key").Holder.Token)
-		require.NoError(t, n.Coordinator().Ready())
+		require.NoError(t, n.Coordinator().Available())
 		require.NotContains(t, []int{n.ID(), leader}, int(n.GroupStatus("key").Via))
 		require.NotZero(t, n.Status().MemberSwitches)
 
@@ -79,7 +79,7 @@ func TestFailover_StandbySurvivesQuorumLoss(t *testing.T) {
 		c.Isolate(3)
 		time.Sleep(2 * harness.TTL)
 		c.WaitFor(t, func() bool { return co.Status().Requeues >= 2 })
-		c.WaitFor(t, func() bool { return co.Ready() != nil })
+		c.WaitFor(t, func() bool { return co.Available() != nil })
 		require.NoError(t, co.Live())
 		for _, result := range standbys {
 			require.Empty(t, result)

@@ -68,7 +68,7 @@ func TestGuarantee_MutualExclusion(t *testing.T) {
 			c.WaitFor(t, func() bool { return grants.Load() > before+10 })
 			require.Greater(t, c.Stats().LeaderChanges, changes, "round %d", round)
 			c.Node(3).Restart()
-			require.NoError(t, c.WaitReady(ctx))
+			require.NoError(t, c.WaitAvailable(ctx))
 		}
 		close(stop)
 		<-stopped
@@ -105,7 +105,7 @@ func TestGuarantee_MonotonicTokens(t *testing.T) {
 			requireIncrease("deleting the key's record")
 		}
 		c.Node(3).Restart()
-		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.WaitAvailable(ctx))
 		require.NoError(t, c.MoveLeader(ctx, "key", 3))
 		require.NotZero(t, c.Node(3).Stats().SnapshotsInstalled)
 		requireIncrease("restoring the leader from a snapshot")
@@ -116,7 +116,7 @@ func TestGuarantee_MonotonicTokens(t *testing.T) {
 		for _, n := range c.Nodes() {
 			n.Restart()
 		}
-		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.WaitAvailable(ctx))
 		requireIncrease("a restart of all nodes")
 	})
 }
@@ -206,7 +206,7 @@ func TestGuarantee_LeaseSurvivesFailover(t *testing.T) {
 			require.Greater(t, c.Stats().LeaderChanges, changes)
 			harness.RequireHeld(t, lease)
 			c.Node(leader).Restart()
-			require.NoError(t, c.WaitReady(ctx))
+			require.NoError(t, c.WaitAvailable(ctx))
 		}
 		require.Equal(t, first, lease.Token())
 		require.Zero(t, c.Stats().ExpiriesProposed)

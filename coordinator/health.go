@@ -85,39 +85,39 @@ var (
 	errNoRoute      = errors.New("cannot reach a leader with a quorum (`palisadectl status` shows why)")
 )
 
-// Ready returns nil if this process can take locks in every group, through its own
+// Available returns nil if this process can take locks in every group, through its own
 // replica or through another member. Otherwise the error wraps [ErrUnavailable] or
 // [ErrClosed], or [ErrPermissionDenied] on a client whose tenant is denied, or [ErrInvalid] if
-// the cluster does not allow the process's TTL. Ready does not block.
+// the cluster does not allow the process's TTL. Available does not block.
 //
-// On a member, Ready also says whether the member counts towards the quorum. After Open,
-// and after the member has discarded its data, Ready fails until the cluster has accepted
+// On a member, Available also says whether the member counts towards the quorum. After Open,
+// and after the member has discarded its data, Available fails until the cluster has accepted
 // the data directory, the replicas of any previous directory are removed, and the member's
 // own replicas vote and have caught up. The error says what remains; it is Status.Member.Err
-// if that is set. There is no time limit. Lag or rebalancing after that does not make Ready fail.
+// if that is set. There is no time limit. Lag or rebalancing after that does not make Available fail.
 //
-// For the same reason, Ready fails with Status.Member.StorageErr, although the process can still
-// take locks through the other members. WaitReady succeeds then.
+// For the same reason, Available fails with Status.Member.StorageErr, although the process can still
+// take locks through the other members. WaitAvailable succeeds then.
 //
-// Ready fails until a client first connects. It tolerates a normal failover, and
+// Available fails until a client first connects. It tolerates a normal failover, and
 // fails once a group has been unreachable for 3 election timeouts (at least 1
 // second). An idle client can take about 20 seconds longer to notice. A client skips
 // groups that it has never needed and that would require more connections.
 //
-// Without a quorum, Ready fails in every process. For a readiness probe, use
+// Without a quorum, Available fails in every process. For a readiness probe, use
 // [Coordinator.Started] instead.
-func (c *Coordinator) Ready() error {
-	if err := c.checkReady(); err != nil {
-		return &Error{"Ready", "", OutcomeNotApplied, err}
+func (c *Coordinator) Available() error {
+	if err := c.checkAvailable(); err != nil {
+		return &Error{"Available", "", OutcomeNotApplied, err}
 	}
 	return nil
 }
 
-func (c *Coordinator) checkReady() error { return c.readiness(c.unavailable) }
+func (c *Coordinator) checkAvailable() error { return c.availability(c.unavailable) }
 
-// readiness returns why the process is not ready, or nil. It passes the causes that the state of
+// availability returns why the process is unavailable, or nil. It passes the causes that the state of
 // the peers may account for through explain.
-func (c *Coordinator) readiness(explain func(cause error) error) error {
+func (c *Coordinator) availability(explain func(cause error) error) error {
 	if err := c.closedErr(); err != nil {
 		return err
 	}
@@ -172,21 +172,21 @@ func (c *Coordinator) noRouteError(g *group, peers []protocol.Peer) error {
 	return fmt.Errorf("%w with %d of %d voters: see `palisadectl status`", errNoQuorum, status.Running, len(status.Voters))
 }
 
-// WaitReady blocks until this process can take locks in every group. Unlike Ready,
+// WaitAvailable blocks until this process can take locks in every group. Unlike Available,
 // it contacts a quorum on every call. A new cluster becomes ready only after all
 // its members have started; afterwards a majority of each group is enough. After a
-// recovery, WaitReady also blocks for the recovery wait. A spare takes locks through the members.
+// recovery, WaitAvailable also blocks for the recovery wait. A spare takes locks through the members.
 //
-// WaitReady does not wait until a member's store has been accepted or its replicas have caught up,
-// because the member takes locks through the others meanwhile. Ready can therefore still
-// fail after WaitReady has returned.
+// WaitAvailable does not wait until a member's store has been accepted or its replicas have caught up,
+// because the member takes locks through the others meanwhile. Available can therefore still
+// fail after WaitAvailable has returned.
 //
 // If the deadline of ctx passes in an outage, the error wraps [ErrUnavailable] and names any
-// members that are unreachable or rejected the handshake. WaitReady fails without waiting for ctx
+// members that are unreachable or rejected the handshake. WaitAvailable fails without waiting for ctx
 // if the members are low on disk space, after a fatal error, or if the seeds have rejected this
 // client.
-func (c *Coordinator) WaitReady(ctx context.Context) error {
-	if err := checkContext(ctx, "WaitReady"); err != nil {
+func (c *Coordinator) WaitAvailable(ctx context.Context) error {
+	if err := checkContext(ctx, "WaitAvailable"); err != nil {
 		return err
 	}
 	var g *group
@@ -212,10 +212,10 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 	case g != nil:
 		err = fmt.Errorf("group %d: %w", g.id, err)
 	}
-	return &Error{"WaitReady", "", OutcomeNotApplied, err}
+	return &Error{"WaitAvailable", "", OutcomeNotApplied, err}
 }
 
-// pollsPerElection is how often WaitReady and WaitReconciled check for progress, per election
+// pollsPerElection is how often WaitAvailable and WaitReconciled check for progress, per election
 // timeout.
 const pollsPerElection = 10
 

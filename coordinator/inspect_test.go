@@ -47,7 +47,7 @@ func TestLookupRequest(t *testing.T) {
 		step(t, "absent after restart", func() {
 			n.Kill()
 			n.Restart()
-			require.NoError(t, c.WaitReady(ctx))
+			require.NoError(t, c.WaitAvailable(ctx))
 			require.Equal(t, coordinator.RequestAbsent, lookup("id").State)
 		})
 	})
@@ -154,7 +154,7 @@ func TestKeyInfo_Remaining(t *testing.T) {
 		c, n := r.setup(t, 3)
 		c.Node(2).Acquire(t, "other")
 		n.Acquire(t, "own")
-		require.NoError(t, n.Coordinator().WaitReady(harness.Context(t)))
+		require.NoError(t, n.Coordinator().WaitAvailable(harness.Context(t)))
 		remaining := func() (own, other time.Duration) {
 			keys := staleKeys(t, n, 0)
 			return keys["own"].Remaining, keys["other"].Remaining

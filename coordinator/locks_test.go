@@ -274,7 +274,7 @@ func TestMinHold_ScheduledJobRunsOncePerTick(t *testing.T) {
 				if stop := stops[tick]; stop != nil {
 					stop(s)
 					s.Restart()
-					require.NoError(t, s.WaitReady(harness.Context(t)))
+					require.NoError(t, s.WaitAvailable(harness.Context(t)))
 					requireLocked(t, s, "job")
 				}
 			}

@@ -69,7 +69,7 @@ func (r role) setup(t testing.TB, members int, opts ...locktest.Option) (*harnes
 		}
 	}))...)
 	n := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Limits, cfg.Observers = first.Limits, first.Observers })
-	require.NoError(t, n.Coordinator().WaitReady(harness.Context(t)))
+	require.NoError(t, n.Coordinator().WaitAvailable(harness.Context(t)))
 	return c, n
 }
 

@@ -28,7 +28,7 @@ func openForMeasurement(t *testing.T, dir string) *coordinator.Coordinator {
 	c, err := member.Open(t.Context(), member.Config{Dir: dir, Size: 1, Groups: 1, TTL: time.Hour, MaxTTL: time.Hour})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
-	require.NoError(t, c.WaitReady(t.Context()))
+	require.NoError(t, c.WaitAvailable(t.Context()))
 	return c
 }
 

@@ -416,7 +416,7 @@ func TestObserver_BlockedObserverDoesNotBlockClose(t *testing.T) {
 		defer close(blocked.unblock)
 		c, err := member.Open(harness.Context(t), member.Config{Dir: t.TempDir(), Size: 1, Observers: []coordinator.Observer{blocked}})
 		require.NoError(t, err)
-		require.NoError(t, c.WaitReady(harness.Context(t))) // the election emits an event
+		require.NoError(t, c.WaitAvailable(harness.Context(t))) // the election emits an event
 		require.NoError(t, c.Close())
 		require.Zero(t, blocked.received)
 	})
@@ -488,7 +488,7 @@ func TestObserver_LogReplayDuringOpen(t *testing.T) {
 		open := func() *coordinator.Coordinator {
 			c, err := member.Open(harness.Context(t), cfg)
 			require.NoError(t, err)
-			require.NoError(t, c.WaitReady(harness.Context(t)))
+			require.NoError(t, c.WaitAvailable(harness.Context(t)))
 			return c
 		}
 		c := open()

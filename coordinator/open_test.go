@@ -311,7 +311,7 @@ func TestOpen_SingleNodeHasShortestTTLOfCluster(t *testing.T) {
 		c, err := member.Open(t.Context(), member.Config{Dir: t.TempDir(), Size: 1})
 		require.NoError(t, err)
 		defer c.Close()
-		require.NoError(t, c.WaitReady(t.Context()))
+		require.NoError(t, c.WaitAvailable(t.Context()))
 		_, err = c.Acquire(t.Context(), "key", coordinator.WithTTL(4*member.DefaultElectionTimeout-1))
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
 	})

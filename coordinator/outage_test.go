@@ -50,7 +50,7 @@ func (o *outage) prepare(t *testing.T, name string, length time.Duration, rate f
 	t.Logf("%s outage", name)
 	o.length, o.rate = length, rate
 	o.a, o.b = o.cluster.KeyIn(1, name+"-a"), o.cluster.KeyIn(2, name+"-b")
-	require.NoError(t, o.subject.WaitReady(t.Context()))
+	require.NoError(t, o.subject.WaitAvailable(t.Context()))
 	require.NoError(t, o.cluster.MoveLeader(t.Context(), o.a, 1))
 	require.NoError(t, o.cluster.MoveLeader(t.Context(), o.b, 1))
 	time.Sleep(harness.ElectionTimeout) // every process learns of the new leaders

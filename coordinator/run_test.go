@@ -42,7 +42,7 @@ func TestRun(t *testing.T) {
 					return tt.result(ctx)
 				})
 				require.ErrorIs(t, err, tt.want)
-				require.ErrorIs(t, c.Ready(), ErrClosed)
+				require.ErrorIs(t, c.Available(), ErrClosed)
 			})
 		})
 	}

@@ -48,7 +48,7 @@ const (
 // their rollout; see "A rollout during an outage" in docs/operations.md.
 //
 // Until the process has started, the error says what it waits for. Afterwards Started fails only
-// with [ErrClosed], once the process begins to stop. Unlike [Coordinator.Ready], it thus keeps a
+// with [ErrClosed], once the process begins to stop. Unlike [Coordinator.Available], it thus keeps a
 // service reachable while the cluster has no quorum. Do not use it as a startup probe, which would
 // kill a member that needs long to catch up.
 func (c *Coordinator) Started() error {
@@ -130,7 +130,7 @@ func (c *Coordinator) watchStartup() {
 		}
 
 		health := c.health()
-		err := c.readiness(func(cause error) error { return cause })
+		err := c.availability(func(cause error) error { return cause })
 		err = cmp.Or(err, health.SeedsErr)
 		waited := time.Since(start).Round(time.Second)
 		switch {

@@ -67,7 +67,7 @@ func (l *startupLog) firstWarning(t *testing.T) startupRecord {
 // requireEnd checks that the end of the wait is logged once c is ready, and nothing after it.
 func (l *startupLog) requireEnd(t *testing.T, c *coordinator.Coordinator) {
 	t.Helper()
-	require.Eventually(t, func() bool { return c.Ready() == nil }, time.Minute, 100*time.Millisecond)
+	require.Eventually(t, func() bool { return c.Available() == nil }, time.Minute, 100*time.Millisecond)
 	time.Sleep(time.Second)
 	require.Equal(t, []startupRecord{{Level: "WARN", Msg: readyMessage}}, l.records(t, readyMessage))
 	_, after, _ := strings.Cut(l.String(), readyMessage)

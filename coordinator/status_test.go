@@ -34,7 +34,7 @@ func TestStatus(t *testing.T) {
 			require.EqualValues(t, 1, s.Member.Incarnation)
 			n.Restart()
 			co = n.Coordinator()
-			require.NoError(t, c.WaitReady(ctx))
+			require.NoError(t, c.WaitAvailable(ctx))
 			require.EqualValues(t, 2, co.Status().Member.Incarnation)
 		})
 		step(t, "groups", func() {
@@ -74,15 +74,15 @@ func TestStatus(t *testing.T) {
 	})
 }
 
-func TestHealth_NotReadyWhileIsolated(t *testing.T) {
+func TestHealth_UnavailableWhileIsolated(t *testing.T) {
 	t.Parallel()
 	for _, state := range []string{"busy", "idle", "starting"} {
 		t.Run(state, func(t *testing.T) {
 			forEachRole(t, func(t *testing.T, r role) {
 				c, n := r.setup(t, 3)
-				// setup calls only WaitReady, which can return before a member's replicas have
+				// setup calls only WaitAvailable, which can return before a member's replicas have
 				// caught up.
-				c.WaitFor(t, func() bool { return n.Coordinator().Ready() == nil })
+				c.WaitFor(t, func() bool { return n.Coordinator().Available() == nil })
 				for _, peer := range c.Nodes() {
 					c.BlackHole(n.ID(), peer.ID())
 					c.BlackHole(peer.ID(), n.ID())
@@ -93,16 +93,16 @@ func TestHealth_NotReadyWhileIsolated(t *testing.T) {
 				case "starting":
 					n.Kill()
 					n.Restart()
-					require.Error(t, n.Coordinator().Ready())
+					require.Error(t, n.Coordinator().Available())
 				}
 				co := n.Coordinator()
-				c.WaitFor(t, func() bool { return co.Ready() != nil })
-				require.ErrorIs(t, co.Ready(), coordinator.ErrUnavailable)
-				require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, co.Ready()))
+				c.WaitFor(t, func() bool { return co.Available() != nil })
+				require.ErrorIs(t, co.Available(), coordinator.ErrUnavailable)
+				require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, co.Available()))
 				require.NoError(t, co.Live())
 
 				c.Heal()
-				c.WaitFor(t, func() bool { return co.Ready() == nil })
+				c.WaitFor(t, func() bool { return co.Available() == nil })
 			})
 		})
 	}
@@ -113,16 +113,16 @@ func TestHealth_DuringShutdown(t *testing.T) {
 		c, n := r.setup(t, 1)
 		ctx := harness.Context(t)
 		co := n.Coordinator()
-		c.WaitFor(t, func() bool { return co.Ready() == nil })
+		c.WaitFor(t, func() bool { return co.Available() == nil })
 		lease := n.Acquire(t, "key")
 		stopped := harness.Go(func() error { return co.Shutdown(ctx) })
 		harness.Receive(t, co.Done())
-		require.ErrorIs(t, co.Ready(), coordinator.ErrClosed)
+		require.ErrorIs(t, co.Available(), coordinator.ErrClosed)
 		require.True(t, lease.Held())
 		require.NoError(t, co.Live())
 		harness.Release(t, lease)
 		require.NoError(t, harness.Receive(t, stopped))
-		require.ErrorIs(t, co.Ready(), coordinator.ErrClosed)
+		require.ErrorIs(t, co.Available(), coordinator.ErrClosed)
 		require.NoError(t, co.Live())
 	})
 }
@@ -163,7 +163,7 @@ func TestStateEvent_JSONOmitsContext(t *testing.T) {
 	require.NotContains(t, string(encoded), ctx.Password)
 }
 
-func TestWaitReady_WipedMemberWithoutQuorum(t *testing.T) {
+func TestWaitAvailable_WipedMemberWithoutQuorum(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, n := memberRole.setup(t, 3, oneGroup)
 		c.Node(2).Kill()
@@ -171,21 +171,21 @@ func TestWaitReady_WipedMemberWithoutQuorum(t *testing.T) {
 		n.Restart()
 		ctx, cancel := context.WithTimeout(t.Context(), 10*harness.ElectionTimeout)
 		defer cancel()
-		err := n.Coordinator().WaitReady(ctx)
+		err := n.Coordinator().WaitAvailable(ctx)
 		require.ErrorContains(t, err, "another store")
 		require.NotContains(t, err.Error(), "raftnode")
 	})
 }
 
-func TestHealth_ReadySummarizesUnreachablePeers(t *testing.T) {
+func TestHealth_AvailableSummarizesUnreachablePeers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := harness.New(t, 4, oneGroup)
 		c.Isolate(4)
 		co := c.Node(4).Coordinator()
 		c.WaitFor(t, func() bool {
-			return co.Ready() != nil && !slices.ContainsFunc(co.Status().Peers, func(p coordinator.PeerStatus) bool { return p.Err == nil })
+			return co.Available() != nil && !slices.ContainsFunc(co.Status().Peers, func(p coordinator.PeerStatus) bool { return p.Err == nil })
 		})
-		require.Regexp(t, "cannot reach node-1: .*; also unreachable: node-2, node-3", co.Ready().Error())
-		require.Less(t, len(co.Ready().Error()), 250, co.Ready())
+		require.Regexp(t, "cannot reach node-1: .*; also unreachable: node-2, node-3", co.Available().Error())
+		require.Less(t, len(co.Available().Error()), 250, co.Available())
 	})
 }

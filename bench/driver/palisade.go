@@ -199,7 +199,7 @@ func (c *palisadeCluster) openArgs(i int, listen string) PalisadeOpenArgs {
 }
 
 func (c *palisadeCluster) waitReady(ctx context.Context, i int, reply *ReadyReply) error {
-	return c.nodes[i].Call(ctx, "WaitReady", process.Empty{}, reply)
+	return c.nodes[i].Call(ctx, "WaitAvailable", process.Empty{}, reply)
 }
 
 func nodeNumber(i int) number { return number(i + 1) }

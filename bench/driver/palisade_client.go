@@ -37,7 +37,7 @@ func (PalisadeClients) Open(ctx context.Context, s Config) (Cluster, error) {
 		if err == nil {
 			c.clients = append(c.clients, client)
 			c.pools = append(c.pools, newPalisadePool(client))
-			err = client.WaitReady(ctx)
+			err = client.WaitAvailable(ctx)
 		}
 		if err != nil {
 			return nil, errors.Join(err, c.Close())
@@ -88,7 +88,7 @@ func (c *palisadeClientCluster) connectReady(ctx context.Context) (loadgen.Locke
 	if err != nil {
 		return nil, err
 	}
-	if err := client.WaitReady(ctx); err != nil {
+	if err := client.WaitAvailable(ctx); err != nil {
 		return nil, errors.Join(err, client.Close())
 	}
 	return &palisadeClientLocker{palisadeLocker{node: client}}, nil

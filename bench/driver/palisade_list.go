@@ -23,7 +23,7 @@ func (c *palisadeCluster) ListOnClient(ctx context.Context, l Listing) (pages []
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, client.Close()) }()
-	if err := client.WaitReady(ctx); err != nil {
+	if err := client.WaitAvailable(ctx); err != nil {
 		return nil, err
 	}
 	return timePages(ctx, client, l)

@@ -109,26 +109,26 @@ func (n *palisadeNode) Connect(seeds string, _ *process.Empty) (err error) {
 	}
 	n.Workers = newPalisadePool(n.node)
 	n.usePalisade(n.node)
-	return n.node.WaitReady(ctx)
+	return n.node.WaitAvailable(ctx)
 }
 
 func newPalisadePool(node *coordinator.Coordinator) *loadgen.Pool {
 	return loadgen.NewPool(func(context.Context) (loadgen.Locker, error) { return &palisadeLocker{node: node}, nil })
 }
 
-// ReadyReply is the result of WaitReady.
+// ReadyReply is the result of WaitAvailable.
 type ReadyReply struct {
 	// Leases is the number of leases in the local replicas.
 	Leases int
 }
 
-// WaitReady waits until every local replica is ready.
-// Coordinator.WaitReady alone can succeed through another member.
-func (n *palisadeNode) WaitReady(_ process.Empty, reply *ReadyReply) error {
+// WaitAvailable waits until every local replica is ready.
+// Coordinator.WaitAvailable alone can succeed through another member.
+func (n *palisadeNode) WaitAvailable(_ process.Empty, reply *ReadyReply) error {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	for {
-		if err := n.node.WaitReady(ctx); err != nil {
+		if err := n.node.WaitAvailable(ctx); err != nil {
 			return err
 		}
 		s := n.node.Status()
@@ -148,7 +148,7 @@ func (n *palisadeNode) WaitReady(_ process.Empty, reply *ReadyReply) error {
 func (n *palisadeNode) WaitSpare(_ process.Empty, _ *process.Empty) error {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	return n.node.WaitReady(ctx)
+	return n.node.WaitAvailable(ctx)
 }
 
 // Shutdown hands over to a spare, and stops the node.

@@ -17,7 +17,7 @@
 // cover all processes, but only the local replicas' groups. A client shows its own hot
 // keys, and no membership.
 //
-// The top of the overview shows the errors of [coordinator.Coordinator.Ready] and
+// The top of the overview shows the errors of [coordinator.Coordinator.Available] and
 // [coordinator.Coordinator.Live]. A member adds the diagnosis of palisadectl status, from its own
 // view of the cluster.
 //

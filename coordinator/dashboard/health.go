@@ -32,7 +32,7 @@ type health struct {
 // readHealth does not block.
 func readHealth(a *attachment) health {
 	h := health{
-		readyErr:    a.node.Ready(),
+		readyErr:    a.node.Available(),
 		liveErr:     a.node.Live(),
 		unavailable: bridge.AdminOf(a.node).UnavailableGroups(),
 		status:      a.node.Status(),

@@ -38,7 +38,7 @@ func TestHealth_NoQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3, Options{})
 		client := s.AddClient().ID()
-		require.NoError(t, s.Node(client).WaitReady(testContext(t)))
+		require.NoError(t, s.Node(client).WaitAvailable(testContext(t)))
 
 		s.Node(3).Kill()
 		s.awaitState(1, `This member can take locks.*The cluster is degraded.*node-3 is unreachable`)
@@ -47,7 +47,7 @@ func TestHealth_NoQuorum(t *testing.T) {
 
 		s.Node(2).Kill()
 		s.awaitState(1, `no quorum with 1 of 3 voters.*The cluster is unavailable.*no answer from node-2:7400 \(last known as node-2\), node-3:7400.*may be cut off`)
-		require.Regexp(t, "no quorum with 1 of 3 voters: see `palisadectl status`; cannot reach node-2: .*node-3", s.coordinator(1).Ready().Error())
+		require.Regexp(t, "no quorum with 1 of 3 voters: see `palisadectl status`; cannot reach node-2: .*node-3", s.coordinator(1).Available().Error())
 		s.awaitState(client, `This process:.*cannot reach a leader with a quorum`)
 
 		s.Node(2).Restart()

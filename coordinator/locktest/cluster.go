@@ -50,7 +50,7 @@ type Cluster struct {
 }
 
 // New starts a cluster of 1, or 3 to 64, members in temporary directories. It blocks until
-// [coordinator.Coordinator.Ready] succeeds on every member, and fails the test if that takes more
+// [coordinator.Coordinator.Available] succeeds on every member, and fails the test if that takes more
 // than two minutes. Call it in a [testing/synctest] bubble to run the cluster in virtual time.
 //
 // When the test ends, the cluster kills its remaining nodes. The test fails if a
@@ -166,14 +166,14 @@ func (c *Cluster) open() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
 	defer cancel()
-	if err := c.WaitReady(ctx); err != nil {
+	if err := c.WaitAvailable(ctx); err != nil {
 		c.t.Fatalf("locktest: cluster not ready: %v", err)
 	}
-	// WaitReady also succeeds for a member that takes locks through the others because its own
+	// WaitAvailable also succeeds for a member that takes locks through the others because its own
 	// replicas are still starting. A test that then checked the member's readiness probe would fail
 	// by chance.
 	for _, n := range c.nodes {
-		if err := n.waitUntil(ctx, (*coordinator.Coordinator).Ready); err != nil {
+		if err := n.waitUntil(ctx, (*coordinator.Coordinator).Available); err != nil {
 			c.t.Fatalf("%v", err)
 		}
 	}
@@ -290,15 +290,15 @@ func (c *Cluster) Clients() []*Node {
 	return slices.DeleteFunc(c.all(), func(n *Node) bool { return !n.client })
 }
 
-// WaitReady calls [Node.WaitReady] on all running members concurrently and returns
+// WaitAvailable calls [Node.WaitAvailable] on all running members concurrently and returns
 // their joined errors.
-func (c *Cluster) WaitReady(ctx context.Context) error {
+func (c *Cluster) WaitAvailable(ctx context.Context) error {
 	running := c.running()
 	errs := make([]error, len(running))
 	var waiting sync.WaitGroup
 	for i, r := range running {
 		waiting.Go(func() {
-			if err := c.Node(r.id).WaitReady(ctx); err != nil {
+			if err := c.Node(r.id).WaitAvailable(ctx); err != nil {
 				errs[i] = fmt.Errorf("node %d: %w", r.id, err)
 			}
 		})

@@ -53,7 +53,7 @@ func TestNew(t *testing.T) {
 				require.Equal(t, i, c.Node(i).ID())
 				require.True(t, c.Node(i).Running())
 				require.DirExists(t, c.Node(i).Dir())
-				require.NoError(t, c.Node(i).Coordinator().Ready())
+				require.NoError(t, c.Node(i).Coordinator().Available())
 			}
 			lease, err := c.Node(nodes).Coordinator().Acquire(testContext(t), "key")
 			require.NoError(t, err)
@@ -110,13 +110,13 @@ func TestCluster_AddNode(t *testing.T) {
 			require.NoError(t, c.WaitEqualDumps(ctx))
 		}
 		require.NoError(t, admin.Resize(ctx, operator, 4))
-		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.WaitAvailable(ctx))
 		require.NoError(t, admin.RemoveMember(ctx, operator, 1))
 		require.NoError(t, c.Await(ctx, "the removal", func() bool {
-			require.NoError(t, c.WaitReady(ctx))
+			require.NoError(t, c.WaitAvailable(ctx))
 			return c.Node(1).Coordinator().Status().Member.Spare && len(c.Dumps(member.DefaultGroups)) == 4
 		}))
-		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.WaitAvailable(ctx))
 		require.NoError(t, c.MoveLeader(ctx, key, 4))
 		require.NoError(t, c.WaitEqualDumps(ctx))
 	})
@@ -153,7 +153,7 @@ func TestOptions(t *testing.T) {
 		}
 		require.NotZero(t, c.Stats().SnapshotsCreated)
 		c.Node(3).Restart()
-		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.WaitAvailable(ctx))
 		require.NotZero(t, c.Node(3).Stats().SnapshotsInstalled)
 		require.NoError(t, c.WaitEqualDumps(ctx))
 	})
@@ -174,7 +174,7 @@ func TestWithTCP_RunsCluster(t *testing.T) {
 	require.NoError(t, err)
 	require.Greater(t, second.Token(), first.Token())
 	c.Node(3).Restart()
-	require.NoError(t, c.WaitReady(ctx))
+	require.NoError(t, c.WaitAvailable(ctx))
 	require.NoError(t, c.WaitEqualDumps(ctx))
 }
 

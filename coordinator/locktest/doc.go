@@ -38,7 +38,7 @@
 // [New] starts the members. [Cluster.AddClient] adds a client, as created by
 // [coordinator.Connect]. A client is also a [Node]: it has an ID and a clock, and
 // can be stopped, restarted and partitioned. [Cluster.Nodes] and
-// [Cluster.WaitReady] cover only the members. See the example for
+// [Cluster.WaitAvailable] cover only the members. See the example for
 // [Cluster.AddClient]. For a client that may revoke locks or change the membership, use
 // [Cluster.AddAdmin].
 //
@@ -110,7 +110,7 @@
 //   - To know that a call is waiting for a key, wait for the holder's Contended channel.
 //   - After a fault, wait for the effect with a lease's Done channel, a blocking call or
 //     [Cluster.Await], or sleep for a documented bound such as the TTL. After
-//     [Cluster.Heal] or [Node.Restart], call WaitReady before a call that can time out,
+//     [Cluster.Heal] or [Node.Restart], call WaitAvailable before a call that can time out,
 //     such as TryAcquire or Inspect.
 //   - Timers that are due at the same instant fire in any order. Call synctest.Wait
 //     after a sleep that ends exactly at a deadline.

@@ -31,7 +31,7 @@ func TestCluster_Leader(t *testing.T) {
 		defer cancel()
 		require.ErrorIs(t, c.MoveLeader(short, key, 3), context.DeadlineExceeded)
 		c.Node(3).Restart()
-		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.WaitAvailable(ctx))
 
 		// Isolated leader.
 		require.NoError(t, c.MoveLeader(ctx, key, 1))

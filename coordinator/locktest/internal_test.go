@@ -34,7 +34,7 @@ func TestCluster_Dumps(t *testing.T) {
 
 		// Lagging replica.
 		c.Node(2).Restart()
-		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.WaitAvailable(ctx))
 		c.Isolate(3)
 		lease, err = c.Node(1).Coordinator().Acquire(ctx, c.KeyIn(group, "other"))
 		require.NoError(t, err)

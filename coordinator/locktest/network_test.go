@@ -49,7 +49,7 @@ func TestCluster_NetworkFaults(t *testing.T) {
 		require.NoError(t, err)
 
 		c.Heal()
-		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.WaitAvailable(ctx))
 		require.NoError(t, c.WaitEqualDumps(ctx))
 
 		// Unknown node.

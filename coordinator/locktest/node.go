@@ -91,13 +91,13 @@ func (n *Node) Coordinator() *coordinator.Coordinator {
 // until Restart.
 func (n *Node) Running() bool { return n.current() != nil }
 
-// WaitReady calls [coordinator.Coordinator.WaitReady]. A member can become ready
-// through another member, so WaitReady also blocks until its own replicas have
+// WaitAvailable calls [coordinator.Coordinator.WaitAvailable]. A member can become ready
+// through another member, so WaitAvailable also blocks until its own replicas have
 // applied every entry that was committed before the call, and until it uses them
 // again unless it is low on disk space.
-func (n *Node) WaitReady(ctx context.Context) error {
+func (n *Node) WaitAvailable(ctx context.Context) error {
 	r := n.current()
-	if err := n.Coordinator().WaitReady(ctx); err != nil || r == nil || n.IsClient() {
+	if err := n.Coordinator().WaitAvailable(ctx); err != nil || r == nil || n.IsClient() {
 		return err
 	}
 	if err := r.Controls.CatchUp(ctx); err != nil {
@@ -115,7 +115,7 @@ func (n *Node) WaitReady(ctx context.Context) error {
 // ctx.Err() and says what is missing.
 func (n *Node) WaitVoter(ctx context.Context) error {
 	return n.waitUntil(ctx, func(c *coordinator.Coordinator) error {
-		if err := c.Ready(); err != nil {
+		if err := c.Available(); err != nil {
 			return err
 		}
 		self := coordinator.NodeID(n.id)

@@ -83,7 +83,7 @@ func TestNode_Restart(t *testing.T) {
 		before := node.Coordinator().Status().Member.Incarnation
 		node.Restart()
 		require.Equal(t, before+1, node.Coordinator().Status().Member.Incarnation)
-		require.NoError(t, node.Coordinator().WaitReady(ctx))
+		require.NoError(t, node.Coordinator().WaitAvailable(ctx))
 
 		// Running node.
 		running := node.Coordinator()
@@ -98,7 +98,7 @@ func TestNode_Restart(t *testing.T) {
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
 
 		// Stats persist.
-		require.NoError(t, node.Coordinator().WaitReady(ctx))
+		require.NoError(t, node.Coordinator().WaitAvailable(ctx))
 		stats := node.Stats()
 		require.NotZero(t, stats.LeaderChanges)
 		node.Kill()
@@ -128,7 +128,7 @@ func TestNode_WaitVoter(t *testing.T) {
 		c.Node(1).Kill()
 		require.NoError(t, spare.WaitVoter(ctx))
 		c.Node(2).Kill() // every quorum now needs the former spare
-		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.WaitAvailable(ctx))
 	})
 }
 
@@ -142,9 +142,9 @@ func TestNode_Client(t *testing.T) {
 		require.Len(t, c.Clients(), 1)
 
 		client.Kill()
-		require.ErrorIs(t, client.WaitReady(ctx), coordinator.ErrClosed)
+		require.ErrorIs(t, client.WaitAvailable(ctx), coordinator.ErrClosed)
 		client.Restart()
-		require.NoError(t, client.WaitReady(ctx))
+		require.NoError(t, client.WaitAvailable(ctx))
 		require.Equal(t, "worker", client.Coordinator().Status().Client)
 
 		c.Isolate(client.ID())

@@ -117,7 +117,7 @@ func TestOpen_DamagedFiles(t *testing.T) {
 						}
 						defer c.Close()
 						// Tokens would also rise after a loss, so look at the log's length.
-						require.NoError(t, c.WaitReady(t.Context()))
+						require.NoError(t, c.WaitAvailable(t.Context()))
 						var applied uint64
 						for _, g := range c.Status().Groups {
 							applied = max(applied, g.AppliedIndex)

@@ -52,7 +52,7 @@ func checkDirectory(t *testing.T, name string) {
 	c, err := openSoleMember(dir)
 	require.NoError(t, err)
 	defer c.Close()
-	require.NoError(t, c.WaitReady(t.Context()))
+	require.NoError(t, c.WaitAvailable(t.Context()))
 	got, highest := describeState(t, c)
 	require.Equal(t, string(want), got)
 

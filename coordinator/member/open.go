@@ -48,7 +48,7 @@ func Run(ctx context.Context, cfg Config, work func(context.Context, *coordinato
 
 // Open starts a member. With an empty data directory, the member joins the cluster
 // that runs at Config.Seeds, or else bootstraps a new one. Open does not wait for
-// other nodes; use [coordinator.Coordinator.WaitReady] for that. ctx applies only to startup. The
+// other nodes; use [coordinator.Coordinator.WaitAvailable] for that. ctx applies only to startup. The
 // caller must eventually call Coordinator.Run, Shutdown or Close.
 //
 // Open reads and verifies the member's store, which is a subdirectory of Config.Dir. If that is
@@ -189,7 +189,7 @@ var (
 
 	// ErrStorageFailed means that a running member has stopped its replicas, because of an I/O
 	// error, a deleted or corrupt file, or a panic in the state machine or the Raft library. It
-	// appears in Status.Member.StorageErr and in the result of Ready, together with the cause.
+	// appears in Status.Member.StorageErr and in the result of Available, together with the cause.
 	//
 	// The process keeps its leases and continues through the other members, and its data is kept.
 	// The replicas run again after the process is restarted. Coordinator.Live fails when that is

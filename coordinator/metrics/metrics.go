@@ -284,7 +284,7 @@ var (
 	droppedLogs    = desc("log_records_dropped_total", "Log records dropped because Config.Logger was too slow.")
 	isClient       = desc("is_client", "Whether this process is a client (1), or a member or spare (0).")
 	isSpare        = desc("is_spare", "Whether this process is a spare (1 or 0).")
-	ready          = desc("ready", "Whether this process can take locks in every group (1 or 0).")
+	available      = desc("available", "Whether this process can take locks in every group (1 or 0).")
 	clients        = desc("connected_clients", "Clients connected to this member.")
 	groupOpen      = desc("group_open_sessions", "Open sessions in the group, including idle ones.", "group")
 	groupActive    = desc("group_active_sessions", "Sessions that have leases or waiters in the group.", "group")
@@ -313,7 +313,7 @@ var (
 	statusDescs = []*prometheus.Desc{
 		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupDelays, groupQueue, groupTraffic,
 		peerReachable, diskFree, storageFailed, storesReplaced, slow, up, stopped, droppedLogs,
-		isClient, isSpare, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
+		isClient, isSpare, available, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
 		repairEnabled, repairs, warnings,
 		certExpiry, certRotateBy, rootsExpiry,
@@ -334,7 +334,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	status := s.node.Status()
 	gauge(requests, float64(status.Requests))
 	gauge(up, boolToFloat(!wait.IsClosed(s.node.Done())))
-	gauge(ready, boolToFloat(s.node.Ready() == nil))
+	gauge(available, boolToFloat(s.node.Available() == nil))
 	gauge(stopped, boolToFloat(status.Err != nil))
 	gauge(isClient, boolToFloat(status.Client != ""))
 	total(requeues, status.Requeues)

@@ -169,7 +169,7 @@ func TestMetrics_CountsElectionsAfterRecovery(t *testing.T) {
 		plan, err := admin.PlanRecovery(t.Context(), node, admin.RecoveryOptions{Replace: true})
 		require.NoError(t, err)
 		require.NoError(t, plan.Execute(t.Context(), nil))
-		require.NoError(t, node.WaitReady(t.Context()))
+		require.NoError(t, node.WaitAvailable(t.Context()))
 		synctest.Wait()
 		require.Greater(t, scrape(t, m)["elections_total"], before)
 	})
@@ -213,7 +213,7 @@ func TestMetrics_Status(t *testing.T) {
 		c.Node(1).SetDiskFree(1)
 		require.NoError(t, c.Await(ctx, "a switch to another member", func() bool {
 			values := scrape(t, m)
-			return values["group_relayed 1"] == 1 && values["member_switches_total"] > 0 && values["ready"] == 1
+			return values["group_relayed 1"] == 1 && values["member_switches_total"] > 0 && values["available"] == 1
 		}))
 		c.Node(1).Close()
 		values = scrape(t, m)
@@ -244,14 +244,14 @@ func TestMetrics_Client(t *testing.T) {
 		c.Node(1).Close()
 		client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Observers = []coordinator.Observer{m} }).Coordinator()
 		before := scrape(t, m)
-		require.Subset(t, before, map[string]float64{"is_client": 1, "up": 1, "ready": 0, "requeues_total": 0})
+		require.Subset(t, before, map[string]float64{"is_client": 1, "up": 1, "available": 0, "requeues_total": 0})
 
 		c.Node(1).Restart()
 		_, err := client.Acquire(ctx, "key")
 		require.NoError(t, err)
 		require.NoError(t, c.Await(ctx, "the counts", func() bool {
 			values := scrape(t, m)
-			return values["ready"] == 1 && values["acquire_duration_seconds acquired"] == 1 && values["commit_duration_seconds"] > 0
+			return values["available"] == 1 && values["acquire_duration_seconds acquired"] == 1 && values["commit_duration_seconds"] > 0
 		}))
 		require.Len(t, scrape(t, m), len(before))
 		for name := range before {
@@ -386,7 +386,7 @@ func TestMetrics_SpareAndHandover(t *testing.T) {
 		c.AddNode(func(cfg *member.Config) { cfg.Observers = append(cfg.Observers, m) })
 		time.Sleep(time.Minute)
 		values := scrape(t, m)
-		require.Subset(t, values, map[string]float64{"is_spare": 1, "ready": 1, "needs_replacement": 0, "storage_failed": 0})
+		require.Subset(t, values, map[string]float64{"is_spare": 1, "available": 1, "needs_replacement": 0, "storage_failed": 0})
 		for name := range values {
 			require.NotRegexp(t, "^(group|peer)_", name)
 		}
@@ -396,7 +396,7 @@ func TestMetrics_SpareAndHandover(t *testing.T) {
 		time.Sleep(time.Minute)
 		values = scrape(t, m)
 		require.Subset(t, values, map[string]float64{
-			"is_spare": 0, "ready": 1, "members active": 3, "members spare": 1, "auto_repairs_total handover": 1,
+			"is_spare": 0, "available": 1, "members active": 3, "members spare": 1, "auto_repairs_total handover": 1,
 			"group_spare_voters 1": 1, "group_relayed 1": 0, "membership_blocked_steps": 0, "cluster_warnings": 0,
 		})
 		maps.DeleteFunc(values, func(name string, _ float64) bool { return !strings.HasPrefix(name, "peer_") })

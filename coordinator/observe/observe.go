@@ -5,7 +5,7 @@
 //	go http.ListenAndServe(":8080", handler)
 //	c, err := member.Open(ctx, cfg) // or coordinator.Connect
 //
-// It serves /livez, /startedz, /readyz, /metrics and /dashboard/; see [Handler].
+// It serves /livez, /startedz, /metrics and /dashboard/; see [Handler].
 //
 // To choose among the observers, use packages [logs], [metrics] and [dashboard] directly. Package
 // tracing adds OpenTelemetry spans.
@@ -61,14 +61,12 @@ type Options struct {
 //
 //	/livez       200 or 503; see [coordinator.Coordinator.Live]
 //	/startedz    200 or 503; see [coordinator.Coordinator.Started]
-//	/readyz      200 or 503; see [coordinator.Coordinator.Ready]
 //	/metrics     Prometheus metrics
 //	/dashboard/  the dashboard, to which / redirects
 //
 // Serve it before calling Open, which can take a while to verify a large data directory, and until
 // Run or Shutdown has returned. Before Open or Connect has succeeded, and after the Coordinator has
-// stopped, the process is live, but neither started nor ready. After a fatal error, it is not live
-// either.
+// stopped, the process is live, but not ready. After a fatal error, it is not live either.
 //
 // Use [http.StripPrefix] to mount a Handler under a path. It is safe for concurrent use.
 type Handler struct {
@@ -142,12 +140,10 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, "ok\n")
 	case path == "/livez":
 		serveProbe(w, r, c.Live)
-	case (path == "/startedz" || path == "/readyz") && c == nil:
+	case path == "/startedz" && c == nil:
 		http.Error(w, "starting: Open or Connect has not returned yet", http.StatusServiceUnavailable)
 	case path == "/startedz":
 		serveProbe(w, r, c.Started)
-	case path == "/readyz":
-		serveProbe(w, r, c.Ready)
 	case path == "/metrics":
 		h.exporter.ServeHTTP(w, r)
 	case strings.HasPrefix(path, dashboardPath+"/"):
@@ -157,7 +153,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Location", "dashboard/")
 		w.WriteHeader(http.StatusFound)
 	default:
-		http.Error(w, "not found; try /livez, /startedz, /readyz, /metrics or /dashboard/", http.StatusNotFound)
+		http.Error(w, "not found; try /livez, /startedz, /metrics or /dashboard/", http.StatusNotFound)
 	}
 }
 

@@ -36,15 +36,15 @@ func get(h http.Handler, path string) *httptest.ResponseRecorder {
 func body(h http.Handler, path string) string { return get(h, path).Body.String() }
 
 // probes holds the status codes of a handler's probes.
-type probes struct{ live, started, ready int }
+type probes struct{ live, ready int }
 
 var (
-	ready    = probes{http.StatusOK, http.StatusOK, http.StatusOK}
-	notReady = probes{http.StatusOK, http.StatusServiceUnavailable, http.StatusServiceUnavailable}
+	ready    = probes{http.StatusOK, http.StatusOK}
+	notReady = probes{http.StatusOK, http.StatusServiceUnavailable}
 )
 
 func probe(h http.Handler) probes {
-	return probes{get(h, "/livez").Code, get(h, "/startedz").Code, get(h, "/readyz").Code}
+	return probes{get(h, "/livez").Code, get(h, "/startedz").Code}
 }
 
 // newMember starts a cluster of one member with the given observers.
@@ -102,7 +102,7 @@ func TestInstall_MemberProbes(t *testing.T) {
 
 		cluster.Node(1).Close()
 		require.Equal(t, notReady, probe(h), "after Close")
-		require.Contains(t, body(h, "/readyz"), coordinator.ErrClosed.Error())
+		require.Contains(t, body(h, "/startedz"), coordinator.ErrClosed.Error())
 		require.Contains(t, body(h, "/metrics"), "\npalisade_up 0\n")
 
 		// The handler follows the configuration to its next Coordinator.
@@ -133,7 +133,7 @@ func TestInstall_MemberAndClientInOneProcess(t *testing.T) {
 		cluster.Node(1).Close()
 		client := cluster.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Observers = clientObservers }).Coordinator()
 		require.Equal(t, notReady, probe(clientHandler))
-		require.Contains(t, body(clientHandler, "/readyz"), "not connected to any member")
+		require.Contains(t, body(clientHandler, "/startedz"), "not connected to any member")
 
 		cluster.Node(1).Restart()
 		lease, err := client.Acquire(t.Context(), "report/42")
@@ -265,7 +265,7 @@ func TestHandler_Paths(t *testing.T) {
 		mux.Handle(mount.pattern, http.StripPrefix(mount.strip, h))
 		for path, want := range map[string]int{
 			"livez":               http.StatusOK,
-			"readyz":              http.StatusServiceUnavailable,
+			"startedz":            http.StatusServiceUnavailable,
 			"metrics":             http.StatusOK,
 			"dashboard/":          http.StatusOK,
 			"dashboard/style.css": http.StatusOK,

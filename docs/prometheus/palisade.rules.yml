@@ -96,14 +96,14 @@ groups:
 
       # Blocked acquires keep waiting, so they do not trigger PalisadeUnavailable.
       # The offset ignores processes that have just started. A member whose storage has failed still takes locks.
-      - alert: PalisadeNotReady
-        expr: count by (job) (palisade_ready == 0 and palisade_up == 1 and palisade_ready offset 2m == 0 unless palisade_storage_failed == 1)
+      - alert: PalisadeProcessUnavailable
+        expr: count by (job) (palisade_available == 0 and palisade_up == 1 and palisade_available offset 2m == 0 unless palisade_storage_failed == 1)
         for: 3m
         labels:
           severity: critical
         annotations:
           summary: In {{ $labels.job }}, {{ $value }} processes cannot take locks.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenotready
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocessunavailable
 
       # The delay allows a restarted replica to catch up.
       - alert: PalisadeMemberRelayed

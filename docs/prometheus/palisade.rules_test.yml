@@ -184,31 +184,31 @@ tests:
       - alertname: PalisadeClusterMissing
         eval_time: 24h10m
 
-  - name: PalisadeNotReady
+  - name: PalisadeProcessUnavailable
     interval: 1m
     input_series: # b closes normally; c has just started
-      - series: palisade_ready{job="w", instance="a"}
+      - series: palisade_available{job="w", instance="a"}
         values: 1x9 0x9
       - series: palisade_up{job="w", instance="a"}
         values: 1x19
-      - series: palisade_ready{job="w", instance="b"}
+      - series: palisade_available{job="w", instance="b"}
         values: 1x9 0x9
       - series: palisade_up{job="w", instance="b"}
         values: 1x9 0x9
-      - series: palisade_ready{job="w", instance="c"}
+      - series: palisade_available{job="w", instance="c"}
         values: _x15 0
       - series: palisade_up{job="w", instance="c"}
         values: _x15 1
     alert_rule_test:
-      - alertname: PalisadeNotReady
+      - alertname: PalisadeProcessUnavailable
         eval_time: 14m
-      - alertname: PalisadeNotReady
+      - alertname: PalisadeProcessUnavailable
         eval_time: 15m
         exp_alerts:
           - exp_labels: {job: w, severity: critical}
             exp_annotations:
               summary: In w, 1 processes cannot take locks.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenotready
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocessunavailable
 
   - name: PalisadeMemberRelayed
     interval: 1m
@@ -1017,7 +1017,7 @@ tests:
         values: 1x60
       - series: palisade_is_spare{job="w", instance="d"}
         values: 1x19 0x40
-      - series: palisade_ready{job="w", instance="d"}
+      - series: palisade_available{job="w", instance="d"}
         values: 0 1x59
       - series: palisade_peer_reachable{job="w", instance="a", peer="b"}
         values: 1x60

@@ -33,7 +33,7 @@ func runClient(ctx context.Context, dir string, seeds []string) error {
 		return err
 	}
 	defer client.Close()
-	if err := client.WaitReady(ctx); err != nil {
+	if err := client.WaitAvailable(ctx); err != nil {
 		return err
 	}
 	fmt.Println("ready")

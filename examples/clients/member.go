@@ -33,7 +33,7 @@ func runMember(ctx context.Context, id int, dir string, addrs []string) error {
 		return err
 	}
 	defer member.Close()
-	if err := member.WaitReady(ctx); err != nil {
+	if err := member.WaitAvailable(ctx); err != nil {
 		return err
 	}
 	fmt.Println("ready")

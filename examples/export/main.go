@@ -116,7 +116,7 @@ func runNode(ctx context.Context, id uint64, dir string, addrs []string) error {
 		return err
 	}
 	defer node.Close()
-	if err := node.WaitReady(ctx); err != nil {
+	if err := node.WaitAvailable(ctx); err != nil {
 		return err
 	}
 	fmt.Println("ready")

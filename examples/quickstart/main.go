@@ -60,7 +60,7 @@ func run(ctx context.Context, out *log.Logger, addrs []string) error {
 		nodes[i+1] = node
 	}
 	for _, node := range nodes {
-		if err := node.WaitReady(ctx); err != nil {
+		if err := node.WaitAvailable(ctx); err != nil {
 			return err
 		}
 	}

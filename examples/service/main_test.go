@@ -83,10 +83,10 @@ func TestService(t *testing.T) {
 		"PALISADE_ENDPOINTS="+strings.Join(addrs, ","),
 		"PALISADE_TTL="+clientTTL.String())
 
-	t.Log("A member that waits for its peers is live, but not ready.")
+	t.Log("A member that waits for its peers is live, but cannot take locks.")
 	members[0].start()
 	members[0].awaitPage("/livez", http.StatusOK, "ok")
-	members[0].awaitPage("/readyz", http.StatusServiceUnavailable, "")
+	members[0].awaitPage("/metrics", http.StatusOK, "\npalisade_available 0\n")
 
 	t.Log("All processes become ready, and a member writes.")
 	members[1].start()
@@ -94,8 +94,8 @@ func TestService(t *testing.T) {
 	testutil.Poll(t, "the first row", func() bool { return db.lastRow().token != 0 })
 	client.start()
 	for _, p := range append(slices.Clone(members), client) {
-		p.awaitPage("/readyz", http.StatusOK, "ok")
-		p.awaitPage("/metrics", http.StatusOK, "\npalisade_ready 1\n")
+		p.awaitPage("/startedz", http.StatusOK, "ok")
+		p.awaitPage("/metrics", http.StatusOK, "\npalisade_available 1\n")
 		p.awaitPage("/dashboard/find?prefix=service", http.StatusOK, "service/leader")
 	}
 	client.awaitPage("/metrics", http.StatusOK, "\npalisade_is_client 1\n")
@@ -111,7 +111,7 @@ func TestService(t *testing.T) {
 		if proxy.hasConnection() {
 			break
 		}
-		leader.awaitPage("/readyz", http.StatusOK, "ok")
+		leader.awaitPage("/startedz", http.StatusOK, "ok")
 	}
 
 	// The client has begun a write, which the proxy delays.

@@ -100,7 +100,7 @@ func TestFenceTorture(t *testing.T) {
 	})
 	require.NoError(t, err)
 	defer c.Close()
-	require.NoError(t, c.WaitReady(t.Context()))
+	require.NoError(t, c.WaitAvailable(t.Context()))
 
 	dsn := fmt.Sprintf("%s pool_max_conns=%d idle_in_transaction_session_timeout=%d",
 		db.dsn(db.Config().Host, db.Config().Port), leaderWorkers+orderWorkers+1, idleTimeout.Milliseconds())

@@ -85,7 +85,7 @@ func newTestClusterWithPolicies(t *testing.T, policyFile string) *testCluster {
 	t.Setenv("PALISADE_KEY", "certs/admin-alice.key")
 	t.Setenv("PALISADE_COMMAND_TIMEOUT", "1m")
 	c.first = c.open(t, 1)
-	require.NoError(t, c.first.WaitReady(t.Context()))
+	require.NoError(t, c.first.WaitAvailable(t.Context()))
 	return c
 }
 
@@ -142,7 +142,7 @@ func TestNameRules(t *testing.T) {
 	})
 	require.NoError(t, err)
 	defer member.Close()
-	require.NoError(t, member.WaitReady(t.Context()))
+	require.NoError(t, member.WaitAvailable(t.Context()))
 	remove := fmt.Sprintf("member remove 4 --endpoints %s --cacert %s --cert %s --key %s ", addr, alice.CAFile, alice.CertFile, alice.KeyFile)
 	expect(t, remove+"--member-names node-{name}.test", exitUsage, "require --cluster")
 	remove += "--cluster billing "

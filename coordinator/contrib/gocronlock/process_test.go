@@ -87,7 +87,7 @@ func runScheduler(cfg schedulerConfig) {
 
 	c, err := member.Open(ctx, member.Config{Dir: cfg.Dir, Storage: member.Persistent, Cluster: "cron", Seeds: cfg.Seeds, Listen: cfg.Seeds[cfg.ID-1], TLS: transport.Insecure})
 	check(err)
-	check(c.WaitReady(ctx))
+	check(c.WaitAvailable(ctx))
 	locker, err := gocronlock.NewLocker(c, "cron/", time.Second)
 	check(err)
 	s, err := gocron.NewScheduler(gocron.WithDistributedLocker(locker), gocron.WithClock(clock))

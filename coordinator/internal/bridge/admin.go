@@ -38,7 +38,7 @@ type Admin interface {
 	ClusterName() string
 	// PolicyMaxTTL returns the MaxTTL of the process's last known policy, or 0 if there is none.
 	PolicyMaxTTL() time.Duration
-	// UnavailableGroups returns all groups that the process cannot reach. Ready names only the
+	// UnavailableGroups returns all groups that the process cannot reach. Available names only the
 	// first, and none if it has another reason to fail.
 	UnavailableGroups() []int
 	// HotKeys returns protocol.Host.HotKeys for all hosted groups. They are not part of Status,

@@ -104,7 +104,7 @@ func (r *run) checkNotReady(n *node) {
 	}
 	r.reached.add("isolated members checked", 1)
 	r.eventually(fmt.Sprint("notice the isolation of ", n), func(context.Context) error {
-		if n.process.Coordinator.Ready() == nil {
+		if n.process.Coordinator.Available() == nil {
 			return errors.New("it is ready")
 		}
 		return nil

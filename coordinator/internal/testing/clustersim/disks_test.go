@@ -159,7 +159,7 @@ func (r *run) startAsOtherCluster(n *node) effect {
 	}))
 	testutil.Poll(r.t, "the other cluster", func() bool { return r.storedState(other).Catalog != nil })
 	r.otherClusters.Store(coordinator.ClusterID(r.storedState(other).Catalog.ID), true)
-	r.eventually("grant keys in the other cluster", other.process.Coordinator.WaitReady)
+	r.eventually("grant keys in the other cluster", other.process.Coordinator.WaitAvailable)
 	time.Sleep(r.outage())
 	r.requireUnused(other)
 	if r.rng.IntN(2) == 0 {
@@ -255,7 +255,7 @@ func (r *run) restoreBackup(n *node) effect {
 		ctx, cancel := context.WithTimeout(ctx, r.ElectionTimeout)
 		defer cancel()
 		// CatchUp covers only the replicas that the node knows of. Once it is ready, it knows all.
-		if err := errors.Join(c.Ready(), n.process.Controls.CatchUp(ctx)); err != nil {
+		if err := errors.Join(c.Available(), n.process.Controls.CatchUp(ctx)); err != nil {
 			return err
 		}
 		r.reached.add("backup: caught up", 1)

@@ -583,7 +583,7 @@ func (r *run) inject(f plannedFault, stepping *node) effect {
 // forgetRepaired updates r.damaged. A member that is ready has been repaired. A rolling update
 // relies on that too.
 func (r *run) forgetRepaired() {
-	r.damaged = slices.DeleteFunc(r.damaged, func(n *node) bool { return n.process != nil && n.process.Coordinator.Ready() == nil })
+	r.damaged = slices.DeleteFunc(r.damaged, func(n *node) bool { return n.process != nil && n.process.Coordinator.Available() == nil })
 }
 
 // outage returns how long the faults of a round last. Half of the results are a little less

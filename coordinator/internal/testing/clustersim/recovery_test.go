@@ -94,7 +94,7 @@ func (r *run) recover() {
 	}
 
 	// Until a process has moved to the new cluster, its calls may fail.
-	r.eventually("follow the recovery", r.admin.process.Coordinator.WaitReady)
+	r.eventually("follow the recovery", r.admin.process.Coordinator.WaitAvailable)
 }
 
 // interruptRecovery executes plan until a member loses power, and then restarts that member.

@@ -36,7 +36,7 @@ func (r *run) waitUntilReady(n *node) {
 	const pollsPerElection = 50
 	deadline := time.Now().Add(r.progressTimeout())
 	for {
-		err := n.process.Coordinator.Ready()
+		err := n.process.Coordinator.Available()
 		if err == nil {
 			return
 		}

@@ -75,7 +75,7 @@ func (r *run) failStorageBriefly(*node) effect {
 		}
 		ctx, cancel := context.WithTimeout(ctx, 4*r.ElectionTimeout)
 		defer cancel()
-		return r.admin.process.Coordinator.WaitReady(ctx)
+		return r.admin.process.Coordinator.WaitAvailable(ctx)
 	})
 	return affects(r.nodes()...)
 }
@@ -87,10 +87,10 @@ func (r *run) checkStorageFailure(n *node) {
 	if c.Status().Member.StorageErr == nil {
 		return
 	}
-	require.ErrorIs(r.t, c.Ready(), member.ErrStorageFailed, "Ready on %v", n)
+	require.ErrorIs(r.t, c.Available(), member.ErrStorageFailed, "Available on %v", n)
 	require.NoError(r.t, c.Status().Err, "%v after its storage failed", n)
 	r.checkAcquires(n)
-	r.eventually(fmt.Sprint("reach all groups from ", n), c.WaitReady)
+	r.eventually(fmt.Sprint("reach all groups from ", n), c.WaitAvailable)
 	lease := r.acquire(n.process, r.pickFreeKeys(n)[0])
 	require.NoError(r.t, c.Live(), "%v holds a lease, and the cluster has its quorums", n)
 	require.NoError(r.t, lease.Release(r.ctx))

@@ -171,7 +171,7 @@ func (c *cluster) start(ids ...nodeID) {
 func (c *cluster) waitReady(ids ...nodeID) {
 	c.t.Helper()
 	for _, id := range ids {
-		c.running[id].call("WaitReady", nil, nil)
+		c.running[id].call("WaitAvailable", nil, nil)
 	}
 }
 

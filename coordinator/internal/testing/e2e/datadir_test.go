@@ -45,7 +45,7 @@ func TestOpen_LocksDataDirectory(t *testing.T) {
 	owner := startStandalone(t, (*exec.Cmd).Start)
 	owner.call("Open", NodeConfig{ID: 1, Dir: dir, Size: 1, Groups: 3}, nil)
 	requireInUse()
-	owner.call("WaitReady", nil, nil)
+	owner.call("WaitAvailable", nil, nil)
 
 	// Killing the process frees the lock. One of several concurrent calls gets it.
 	owner.kill()
@@ -64,7 +64,7 @@ func TestOpen_LocksDataDirectory(t *testing.T) {
 	require.Len(t, opened, 1)
 	requireInUse()
 	c := <-opened
-	require.NoError(t, c.WaitReady(ctx))
+	require.NoError(t, c.WaitAvailable(ctx))
 
 	// Close frees the lock too.
 	require.NoError(t, c.Close())
@@ -97,6 +97,6 @@ func TestOpen_LateFailureStopsRaft(t *testing.T) {
 	require.NoError(t, os.Remove(obstacle()))
 	c, err := member.Open(ctx, cfg)
 	require.NoError(t, err)
-	require.NoError(t, c.WaitReady(ctx))
+	require.NoError(t, c.WaitAvailable(ctx))
 	require.NoError(t, c.Close())
 }

@@ -143,7 +143,7 @@ func TestDisk_DescriptorShortageDuringBootstrap(t *testing.T) {
 	c.start(3)
 	c.running[3].call("LimitDescriptors", uint64(0), nil)
 	c.start(1, 2)
-	ready, files := c.running[3].send("WaitReady", nil, nil), uint64(0)
+	ready, files := c.running[3].send("WaitAvailable", nil, nil), uint64(0)
 	testutil.Poll(t, "node 3 to be ready", func() bool {
 		files++
 		c.running[3].call("LimitDescriptors", files, nil)

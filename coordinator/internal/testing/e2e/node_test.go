@@ -245,14 +245,14 @@ func (n *Node) Shutdown(Empty, *Empty) error {
 	return err
 }
 
-// WaitReady waits until the node can take locks. A member must use its own replicas,
+// WaitAvailable waits until the node can take locks. A member must use its own replicas,
 // because failover to another member would hide a broken one.
-func (n *Node) WaitReady(Empty, *Empty) error {
+func (n *Node) WaitAvailable(Empty, *Empty) error {
 	ctx, cancel := waitContext()
 	defer cancel()
 	remote := func(g coordinator.GroupStatus) bool { return g.Hosted && g.Via != n.coord.Status().NodeID }
 	for ; ; wait.Sleep(ctx, 20*time.Millisecond) {
-		err := n.coord.WaitReady(ctx)
+		err := n.coord.WaitAvailable(ctx)
 		if err != nil || !slices.ContainsFunc(n.coord.Status().Groups, remote) {
 			return err
 		}
@@ -489,7 +489,7 @@ func (n *Node) Usage(_ Empty, u *ProcessUsage) error {
 
 // Dumps waits for the local replicas to catch up and returns their states by group.
 func (n *Node) Dumps(_ Empty, dumps *map[int]string) error {
-	if err := n.WaitReady(Empty{}, nil); err != nil {
+	if err := n.WaitAvailable(Empty{}, nil); err != nil {
 		return err
 	}
 	for _, g := range n.coord.Status().Groups {

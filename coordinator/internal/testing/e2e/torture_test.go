@@ -207,7 +207,7 @@ func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
 	n.slowestRecovery = max(n.slowestRecovery, recovery)
 	n.logf("recovered in %v", recovery)
 	if n.config.Ephemeral { // a new cluster has the configured size
-		n.admin.call("WaitReady", nil, nil) // a call fails if the admin changes clusters during it
+		n.admin.call("WaitAvailable", nil, nil) // a call fails if the admin changes clusters during it
 		require.NoError(n.t, awaitCall(n.resize(n.size), waitTimeout))
 	}
 	n.repairs = n.waitSettled().AutoRepair.Totals

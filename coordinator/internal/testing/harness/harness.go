@@ -197,7 +197,7 @@ func RequireClosed(t testing.TB, c *coordinator.Coordinator) {
 	errs["DoAll"] = c.DoAll(ctx, []string{key}, func(context.Context, *coordinator.LeaseSet) error { return nil })
 	_, errs["Inspect"] = c.Inspect(ctx, key)
 	_, errs["LookupRequest"] = c.LookupRequest(ctx, key, "id")
-	errs["WaitReady"] = c.WaitReady(ctx)
+	errs["WaitAvailable"] = c.WaitAvailable(ctx)
 	for name, err := range errs {
 		require.ErrorIs(t, err, coordinator.ErrClosed, name)
 		require.Equal(t, coordinator.OutcomeNotApplied, Outcome(t, err), name)

@@ -110,7 +110,7 @@ func (n *Node) CompactLogs(t testing.TB) {
 			}
 		}
 	})
-	require.NoError(t, c.WaitReady(Context(t)))
+	require.NoError(t, c.WaitAvailable(Context(t)))
 }
 
 // Pending is an Acquire call running in the background.

@@ -84,7 +84,7 @@ func TestAdmission_WipedNodeCannotVote(t *testing.T) {
 
 		// The grant survives on node 1.
 		node1.Restart()
-		require.NoError(t, node2.WaitReady(harness.Context(t)))
+		require.NoError(t, node2.WaitAvailable(harness.Context(t)))
 		require.Equal(t, lease.Token(), node2.Inspect(t, key).Holder.Token)
 		next, err := node2.Coordinator().Acquire(harness.Context(t), key)
 		require.NoError(t, err)
@@ -108,7 +108,7 @@ func TestAdmission_RoutineChangesLogNoWarnings(t *testing.T) {
 		c := harness.New(t, 3, locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))))
 		ctx := harness.Context(t)
 		spare := c.AddNode()
-		c.WaitFor(t, func() bool { return spare.Coordinator().Ready() == nil })
+		c.WaitFor(t, func() bool { return spare.Coordinator().Available() == nil })
 		require.NoError(t, admin.RemoveMember(ctx, c.Node(2).Coordinator(), 1))
 		require.NoError(t, spare.WaitVoter(ctx))
 		c.WaitFor(t, func() bool { return strings.Contains(logs.String(), "continuing with an empty store") })
@@ -198,7 +198,7 @@ func TestTLS_DNSNames(t *testing.T) {
 
 	var rejected *protocol.PeerRejectedError
 	impostor := connect("worker.apps.test", transport.NameRules{Admins: []string{"worker=worker.apps.test"}})
-	require.ErrorAs(t, impostor.WaitReady(ctx), &rejected)
+	require.ErrorAs(t, impostor.WaitAvailable(ctx), &rejected)
 	require.Equal(t, "identity", rejected.Reason)
 	require.Contains(t, rejected.Detail, `certificate is for client "worker", want admin "worker"`)
 
@@ -340,7 +340,7 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 						wg.Go(func() { check(c.Acquire(ctx, key)) })
 						wg.Go(func() { check(c.TryAcquire(ctx, key)) })
 					}
-					wg.Go(func() { check(nil, c.WaitReady(ctx)) })
+					wg.Go(func() { check(nil, c.WaitAvailable(ctx)) })
 				}
 				wg.Wait()
 			})

@@ -50,7 +50,7 @@ func TestClock_ExpiredLeasesAreNotRevived(t *testing.T) {
 		again := c.Node(1).Acquire(t, "{key}0")
 		require.Greater(t, again.Token(), leases[count-1].Token())
 		harness.Release(t, again)
-		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.WaitAvailable(ctx))
 		before := c.Node(1).Status()
 		const pairs = 2
 		for range pairs {

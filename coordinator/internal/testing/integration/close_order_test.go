@@ -250,7 +250,7 @@ func TestClose_AllCallOrders(t *testing.T) {
 				m.run(order)
 			}
 			require.Equal(t, done+1, c.Node(1).Status().Member.Incarnation)
-			require.NoError(t, c.WaitReady(harness.Context(t)))
+			require.NoError(t, c.WaitAvailable(harness.Context(t)))
 			c.WaitIdle(t)
 		})
 	}

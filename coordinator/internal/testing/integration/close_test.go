@@ -38,7 +38,7 @@ func testCloseBeforeBootstrap(t *testing.T, m *harness.Cluster) {
 		requireNotReady(t, c)
 		blocked := make(chan error, 2)
 		started := make(chan struct{}, 2)
-		go func() { started <- struct{}{}; blocked <- c.WaitReady(context.Background()) }()
+		go func() { started <- struct{}{}; blocked <- c.WaitAvailable(context.Background()) }()
 		go func() {
 			started <- struct{}{}
 			_, err := c.Acquire(context.Background(), "key")
@@ -54,7 +54,7 @@ func testCloseBeforeBootstrap(t *testing.T, m *harness.Cluster) {
 		for range cap(blocked) {
 			require.ErrorIs(t, <-blocked, coordinator.ErrClosed)
 		}
-		require.ErrorIs(t, c.WaitReady(harness.Context(t)), coordinator.ErrClosed)
+		require.ErrorIs(t, c.WaitAvailable(harness.Context(t)), coordinator.ErrClosed)
 	}
 
 	var nodes []*coordinator.Coordinator
@@ -62,7 +62,7 @@ func testCloseBeforeBootstrap(t *testing.T, m *harness.Cluster) {
 		nodes = append(nodes, n.Start())
 	}
 	for _, c := range nodes {
-		require.NoError(t, c.WaitReady(harness.Context(t)))
+		require.NoError(t, c.WaitAvailable(harness.Context(t)))
 		lease, err := c.Acquire(harness.Context(t), "key")
 		require.NoError(t, err)
 		harness.Release(t, lease)
@@ -76,7 +76,7 @@ func requireNotReady(t *testing.T, c *coordinator.Coordinator) {
 	t.Helper()
 	short, cancel := context.WithTimeout(context.Background(), harness.ElectionTimeout)
 	defer cancel()
-	err := harness.Call(t, func() error { return c.WaitReady(short) })
+	err := harness.Call(t, func() error { return c.WaitAvailable(short) })
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
 	require.ErrorContains(t, err, "needs an answer from every address")
@@ -85,7 +85,7 @@ func requireNotReady(t *testing.T, c *coordinator.Coordinator) {
 	ctx, cancelCause := context.WithCancelCause(context.Background())
 	cause := errors.New("custom cause")
 	defer time.AfterFunc(harness.ElectionTimeout, func() { cancelCause(cause) }).Stop()
-	err = harness.Call(t, func() error { return c.WaitReady(ctx) })
+	err = harness.Call(t, func() error { return c.WaitAvailable(ctx) })
 	require.ErrorIs(t, err, context.Canceled)
 	require.ErrorIs(t, err, cause)
 }
@@ -212,10 +212,10 @@ func TestClose_WhileSendingSnapshot(t *testing.T) {
 		stall.WaitBlocked(t)
 
 		sender.Close()
-		require.NoError(t, lagging.WaitReady(harness.Context(t)))
+		require.NoError(t, lagging.WaitAvailable(harness.Context(t)))
 		require.NotZero(t, lagging.Stats().SnapshotsInstalled)
 		stall.Open()
-		require.NoError(t, sender.Start().WaitReady(harness.Context(t)))
+		require.NoError(t, sender.Start().WaitAvailable(harness.Context(t)))
 	})
 }
 
@@ -277,7 +277,7 @@ func TestClose_RacesWithGrants(t *testing.T) {
 			}
 			require.Zero(t, c.Stats().ExpiriesProposed, "round %d", round)
 			c.Node(2).Restart()
-			require.NoError(t, c.WaitReady(harness.Context(t)))
+			require.NoError(t, c.WaitAvailable(harness.Context(t)))
 			c.WaitIdle(t)
 		}
 	})

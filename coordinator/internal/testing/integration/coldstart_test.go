@@ -162,7 +162,7 @@ func TestColdStart_DistantClientSwitchesToUndialedMember(t *testing.T) {
 		c.start(0)
 		leader := c.Leader("key")
 		client := c.connect(roundTrip, memberName(leader))
-		require.NoError(t, client.WaitReady(harness.Context(t)))
+		require.NoError(t, client.WaitAvailable(harness.Context(t)))
 		harness.Release(t, mustTryAcquire(t, client, "key"))
 		clientID := c.Clients()[0].ID()
 		for id := 1; id <= 3; id++ {

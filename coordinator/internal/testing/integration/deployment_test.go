@@ -148,7 +148,7 @@ func (d *deployment) requireSettled(size int, limit time.Duration) (info admin.C
 			err = errors.Join(err, fmt.Errorf("not settled: %+v", info))
 		}
 		for _, pod := range d.pods {
-			err = errors.Join(err, pod.Coordinator().Ready())
+			err = errors.Join(err, pod.Coordinator().Available())
 		}
 		return err
 	})
@@ -158,7 +158,7 @@ func (d *deployment) requireSettled(size int, limit time.Duration) (info admin.C
 // requireUndisturbed calls change while c holds one lease and keeps taking others.
 func requireUndisturbed(t *testing.T, c *coordinator.Coordinator, change func()) {
 	t.Helper()
-	require.NoError(t, c.WaitReady(harness.Context(t)))
+	require.NoError(t, c.WaitAvailable(harness.Context(t)))
 	held := mustTryAcquire(t, c, "held")
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()

@@ -78,7 +78,7 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 			return node.Status().Member.DiskFreeBytes == member.ResumeFreeDiskBytes-1
 		})
 		require.ErrorIs(t, node.Status().Member.DiskErr, coordinator.ErrDiskSpace)
-		require.NoError(t, node.WaitReady(harness.Context(t)))
+		require.NoError(t, node.WaitAvailable(harness.Context(t)))
 		require.NoError(t, node.Live())
 
 		// It renews and releases.
@@ -95,10 +95,10 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 		harness.Release(t, lease)
 
 		// Other nodes are unaffected.
-		require.NoError(t, other.Coordinator().WaitReady(harness.Context(t)))
+		require.NoError(t, other.Coordinator().WaitAvailable(harness.Context(t)))
 		harness.Release(t, other.Acquire(t, "new"))
 		require.NoError(t, other.Status().Member.DiskErr)
-		require.NoError(t, other.Coordinator().Ready())
+		require.NoError(t, other.Coordinator().Available())
 
 		// It transfers leadership again if it is elected.
 		key := c.KeyIn(1, "any")
@@ -159,7 +159,7 @@ func TestDiskSpace_AllNodesLow(t *testing.T) {
 				}
 				return err != nil
 			})
-			errs := map[string]error{"WaitReady": node.WaitReady(ctx)}
+			errs := map[string]error{"WaitAvailable": node.WaitAvailable(ctx)}
 			_, errs["Acquire"] = node.Acquire(ctx, "new")
 			_, errs["TryAcquire"] = node.TryAcquire(ctx, "new")
 			_, errs["AcquireAll"] = node.AcquireAll(ctx, []string{"new", "{new}2"})
@@ -169,7 +169,7 @@ func TestDiskSpace_AllNodesLow(t *testing.T) {
 				require.ErrorIs(t, err, coordinator.ErrDiskSpace, name)
 				require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err), name)
 			}
-			require.ErrorIs(t, node.Ready(), coordinator.ErrUnavailable)
+			require.ErrorIs(t, node.Available(), coordinator.ErrUnavailable)
 			require.Nil(t, n.Inspect(t, "new").Holder)
 		}
 		time.Sleep(harness.TTL)
@@ -180,7 +180,7 @@ func TestDiskSpace_AllNodesLow(t *testing.T) {
 		c.Node(2).SetDiskFree(member.ResumeFreeDiskBytes)
 		waitDiskLow(t, c, c.Node(2), false)
 		for _, n := range all {
-			c.WaitFor(t, func() bool { return n.Coordinator().Ready() == nil && n.GroupStatus("new").Via == 2 })
+			c.WaitFor(t, func() bool { return n.Coordinator().Available() == nil && n.GroupStatus("new").Via == 2 })
 			harness.Release(t, n.Acquire(t, "new"))
 		}
 		for _, lease := range leases {

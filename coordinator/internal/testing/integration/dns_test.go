@@ -88,7 +88,7 @@ func (c *namedCluster) start(roundTrip time.Duration) {
 		c.separate(memberAddress(n.ID()), roundTrip)
 		n.Start()
 	}
-	require.NoError(c.t, c.WaitReady(harness.Context(c.t)))
+	require.NoError(c.t, c.WaitAvailable(harness.Context(c.t)))
 }
 
 // connect starts a client at the given distance from every member. The default seeds are the
@@ -184,7 +184,7 @@ func TestDNS_MemberRestartsDuringFailure(t *testing.T) {
 			c.Node(3).Start()
 			time.Sleep(failure.after + defaultResponseTimeout)
 			c.Node(2).Kill() // the quorum now needs node 3
-			require.NoError(t, c.Node(3).Coordinator().WaitReady(harness.Context(t)))
+			require.NoError(t, c.Node(3).Coordinator().WaitAvailable(harness.Context(t)))
 			harness.Release(t, mustTryAcquire(t, c.Node(3).Coordinator(), "key"))
 			require.Equal(t, 1, servedBy(c.Node(3), c.Node(3)))
 		})

@@ -187,7 +187,7 @@ func TestDo_CanceledInEachPhase(t *testing.T) {
 				}
 				phase.run(t, c, start, keys[1])
 				c.Heal()
-				require.NoError(t, c.WaitReady(harness.Context(t)))
+				require.NoError(t, c.WaitAvailable(harness.Context(t)))
 				c.WaitIdle(t)
 				if phase.name != "lost" {
 					require.Zero(t, c.Stats().ExpiriesProposed)

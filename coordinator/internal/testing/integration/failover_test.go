@@ -33,7 +33,7 @@ func TestFailover_PreservesQueueOrder(t *testing.T) {
 			require.NoError(t, err)
 			require.Greater(t, c.Stats().LeaderChanges, changes)
 			c.Node(3).Restart()
-			require.NoError(t, c.WaitReady(ctx))
+			require.NoError(t, c.WaitAvailable(ctx))
 		}
 		require.Len(t, c.Node(3).Inspect(t, "key").Waiters, 3)
 		for i, l := range waiters {
@@ -71,7 +71,7 @@ func TestFailover_ManyLeases(t *testing.T) {
 		term := c.Node(1).GroupStatus("key").Term
 
 		for _, node := range []int{1, 2} {
-			require.NoError(t, c.Node(node).WaitReady(ctx))
+			require.NoError(t, c.Node(node).WaitAvailable(ctx))
 		}
 		start, applied := time.Now(), c.Node(1).GroupStatus("key").AppliedIndex
 		cpu := testutil.CPUTime()

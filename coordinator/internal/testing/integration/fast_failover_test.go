@@ -44,7 +44,7 @@ func TestFailover_DoesNotWaitForTimeouts(t *testing.T) {
 				useGroups()
 				require.Less(t, time.Since(start), e/20)
 				c.Node(leader).Restart()
-				require.NoError(t, c.WaitReady(harness.Context(t)))
+				require.NoError(t, c.WaitAvailable(harness.Context(t)))
 			}
 			harness.RequireHeld(t, lease)
 			harness.Release(t, lease)

@@ -79,7 +79,7 @@ func TestLeak_FailedAndCanceledCalls(t *testing.T) {
 		other, err := member.Open(harness.Context(t), member.Config{Dir: inUse, Size: 1, Groups: 2})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, other.Close()) }()
-		require.NoError(t, other.WaitReady(harness.Context(t)))
+		require.NoError(t, other.WaitAvailable(harness.Context(t)))
 		held, err := other.Acquire(harness.Context(t), "held")
 		require.NoError(t, err)
 
@@ -140,7 +140,7 @@ func TestLeak_FailedAndCanceledCalls(t *testing.T) {
 		restart(20)
 		cancelRequests(2000)
 		failOpens(200)
-		require.NoError(t, other.WaitReady(harness.Context(t)))
+		require.NoError(t, other.WaitAvailable(harness.Context(t)))
 		require.NoError(t, goleak.Find(goroutines))
 		requireFiles(t, files)
 		after := testutil.HeapBytes()

@@ -71,7 +71,7 @@ func TestLockState_SurvivesFaults(t *testing.T) {
 				c.WaitFor(t, func() bool { return len(client.Inspect(t, "lock-delay").Delayed) == 1 })
 				want = inspect(client)
 			})
-			require.NoError(t, c.WaitReady(harness.Context(t)))
+			require.NoError(t, c.WaitAvailable(harness.Context(t)))
 			c.MoveAllLeaders(t, 3)
 			require.NoError(t, c.WaitEqualDumps(harness.Context(t))) // includes the Contended flags
 			require.Equal(t, want, inspect(c.Node(3)))

@@ -107,7 +107,7 @@ func replaceNode3(t *testing.T, c *harness.Cluster) {
 	require.NoError(t, n.Status().Member.Err)
 	c.Node(2).Kill()
 	require.Greater(t, nextToken(t, n.Coordinator()), before)
-	require.NoError(t, c.WaitReady(harness.Context(t)))
+	require.NoError(t, c.WaitAvailable(harness.Context(t)))
 	require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
 }
 
@@ -119,7 +119,7 @@ func TestMembership_ReplaceWipedMember(t *testing.T) {
 		lease := c.Node(3).Acquire(t, "held")
 		c.Node(3).Wipe()
 		c.Node(3).Restart()
-		c.WaitFor(t, func() bool { return errors.Is(c.Node(3).Coordinator().Ready(), coordinator.ErrNotMember) })
+		c.WaitFor(t, func() bool { return errors.Is(c.Node(3).Coordinator().Available(), coordinator.ErrNotMember) })
 		replaceNode3(t, c)
 		require.Regexp(t, `msg="automatic repair committed" .*another store answers in place of node-3`, log.String())
 		require.Equal(t, lease.Token(), c.Node(3).Inspect(t, "held").Holder.Token, "a replacement must not end a lease")
@@ -292,7 +292,7 @@ func TestMembership_ResumesAfterUnreadableStores(t *testing.T) {
 			n.Restart()
 		}
 		time.Sleep(2 * catalog.ReplaceElections * harness.ElectionTimeout)
-		requireBlocks(t, c.Node(1).Coordinator().WaitReady)
+		requireBlocks(t, c.Node(1).Coordinator().WaitAvailable)
 		for i, path := range hidden {
 			require.NoError(t, os.Rename(path+".hidden", path))
 			c.Node(i + 1).Restart()
@@ -315,7 +315,7 @@ func TestMembership_OldDiskRestoresQuorum(t *testing.T) {
 		requirePending(t, operator)
 		before := nextToken(t, operator)
 		c.Node(2).Close()
-		requireBlocks(t, operator.WaitReady)
+		requireBlocks(t, operator.WaitAvailable)
 
 		require.NoError(t, errors.Join(os.Rename(dir, dir+".new"), os.Rename(dir+".old", dir)))
 		c.Node(3).Restart()
@@ -379,7 +379,7 @@ func TestMembership_RemovedProcessKeepsLease(t *testing.T) {
 		require.NoError(t, admin.Resize(ctx, n.Coordinator(), 3))
 		requireVoters(t, n.Coordinator(), 1, 2, 3)
 		c.WaitFor(t, func() bool { return n.Status().Member.Spare })
-		require.NoError(t, n.WaitReady(ctx))
+		require.NoError(t, n.WaitAvailable(ctx))
 		time.Sleep(harness.TTL * 4 / 3)
 		harness.RequireHeld(t, lease)
 		next.RequireBlocked()
@@ -441,7 +441,7 @@ func TestReplicas_MemberWithoutGroup(t *testing.T) {
 		lease := n.Acquire(t, keys[1])
 
 		// The member can read a group that it does not host.
-		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.WaitAvailable(ctx))
 		require.Equal(t, lease.Token(), n.Inspect(t, keys[1]).Holder.Token)
 		var listed []string
 		for k, err := range n.Coordinator().List(ctx, "", coordinator.WithStaleRead()) {

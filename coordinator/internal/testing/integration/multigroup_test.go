@@ -40,7 +40,7 @@ func TestAcquireAll_RoundTrips(t *testing.T) {
 		c.MoveAllLeaders(t, 1)
 		client := c.AddClient()
 		newClient := c.AddClient()
-		require.NoError(t, c.WaitReady(harness.Context(t)))
+		require.NoError(t, c.WaitAvailable(harness.Context(t)))
 		delayLinks(c, wideLatency)
 		ctx := harness.Context(t)
 		keys := keyInEachGroup(c, groups, "key")
@@ -111,7 +111,7 @@ func TestAcquireAll_CollidingCallsMakeProgress(t *testing.T) {
 		for i, key := range keyInEachGroup(c, groups, "key") {
 			require.NoError(t, c.MoveLeader(ctx, key, i+1))
 		}
-		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.WaitAvailable(ctx))
 		delayLinks(c, wideLatency)
 		nothing := func(context.Context, *coordinator.LeaseSet) error { return nil }
 

@@ -75,7 +75,7 @@ func TestPartition_MinorityLeaderGrantsNothing(t *testing.T) {
 		require.NotEqual(t, 1, c.Leader(key))
 
 		c.Heal()
-		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.WaitAvailable(ctx))
 		require.NoError(t, releasing.Release(ctx))
 		require.Equal(t, second.Token(), c.Node(1).Inspect(t, key).Holder.Token)
 		require.NoError(t, second.Release(ctx))

@@ -254,8 +254,8 @@ func TestPolicy_DeniedTenantLosesItsLeases(t *testing.T) {
 		time.Sleep(3 * member.DefaultElectionTimeout)
 		requireDenied(t, errorOf(app.Coordinator().Acquire(ctx, "free")), tenantDenied)
 		requireDenied(t, errorOf(app.Coordinator().Inspect(ctx, "free")), tenantDenied)
-		requireDenied(t, app.Coordinator().Ready(), tenantDenied)
-		requireDenied(t, c.AddClientAs("app").Coordinator().WaitReady(ctx), tenantDenied)
+		requireDenied(t, app.Coordinator().Available(), tenantDenied)
+		requireDenied(t, c.AddClientAs("app").Coordinator().WaitAvailable(ctx), tenantDenied)
 		other.Acquire(t, "key")
 		require.WithinRange(t, time.Now(), promised, promised.Add(coordinator.DefaultTTL))
 		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
@@ -288,7 +288,7 @@ func TestPolicy_SurvivesLossOfAllDisks(t *testing.T) {
 		for _, n := range c.Nodes() {
 			n.Restart()
 		}
-		require.NoError(t, c.WaitReady(harness.Context(t)))
+		require.NoError(t, c.WaitAvailable(harness.Context(t)))
 		require.NotEqual(t, old, c.Node(1).Status().ClusterID)
 
 		for _, client := range []*harness.Node{limited, c.AddClientAs("limited")} {

@@ -36,7 +36,7 @@ func TestDataDirectory_IsPrivate(t *testing.T) {
 			return err
 		}))
 		lagging.Restart()
-		require.NoError(t, lagging.WaitReady(harness.Context(t)))
+		require.NoError(t, lagging.WaitAvailable(harness.Context(t)))
 
 		var paths []string
 		for _, n := range c.Nodes() {

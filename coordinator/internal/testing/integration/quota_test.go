@@ -107,7 +107,7 @@ func TestQuota_OnlyTheFaultyNameIsRefused(t *testing.T) {
 		for _, n := range c.Nodes() {
 			n.Restart()
 		}
-		require.NoError(t, c.Node(1).WaitReady(harness.Context(t)))
+		require.NoError(t, c.Node(1).WaitAvailable(harness.Context(t)))
 		require.ErrorIs(t, leaveHold(c.AddClientAs("faulty").Coordinator(), "faulty/9"), coordinator.ErrQueueFull)
 		require.NoError(t, leaveHold(c.AddClientAs("app").Coordinator(), "app"))
 		require.Equal(t, 4, usageOf(t, first.Coordinator(), "faulty").Delays)

@@ -17,7 +17,7 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-func TestReady_WaitsForReplacement(t *testing.T) {
+func TestAvailable_WaitsForReplacement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3, harness.DefaultTimeouts)
 		blockStep := func(step catalog.Action) {
@@ -32,13 +32,13 @@ func TestReady_WaitsForReplacement(t *testing.T) {
 		third := c.Node(3).Start()
 		testutil.Poll(t, "the new directory to be bound", func() bool { return third.Status().Member.Admitted })
 		time.Sleep(5 * member.DefaultElectionTimeout)
-		require.NoError(t, third.WaitReady(harness.Context(t)), "it can take locks")
-		require.ErrorIs(t, third.Ready(), coordinator.ErrUnavailable)
-		require.ErrorContains(t, third.Ready(), "become voters")
+		require.NoError(t, third.WaitAvailable(harness.Context(t)), "it can take locks")
+		require.ErrorIs(t, third.Available(), coordinator.ErrUnavailable)
+		require.ErrorContains(t, third.Available(), "become voters")
 		time.Sleep(stalledStart)
 		require.ErrorContains(t, third.Started(), "become voters", "there is no time limit with a quorum")
 		blockStep("")
-		testutil.Poll(t, "the replacement", func() bool { return third.Ready() == nil })
+		testutil.Poll(t, "the replacement", func() bool { return third.Available() == nil })
 		require.NoError(t, third.Started())
 	})
 }

@@ -91,7 +91,7 @@ func requireRecovering(t *testing.T, c *coordinator.Coordinator) {
 	})
 	_, err := c.TryAcquire(harness.Context(t), "key")
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.ErrorIs(t, c.Ready(), coordinator.ErrUnavailable)
+	require.ErrorIs(t, c.Available(), coordinator.ErrUnavailable)
 	require.Contains(t, fmt.Sprint(waitCluster(t, c, confirmed).Pending), "leases of an earlier cluster may still be valid")
 }
 
@@ -137,7 +137,7 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 				require.GreaterOrEqual(t, time.Since(start), harness.TTL)
 				require.Less(t, time.Since(start), recoveryWait+10*harness.ElectionTimeout)
 				require.False(t, lease.Held())
-				require.NoError(t, c.WaitReady(harness.Context(t)))
+				require.NoError(t, c.WaitAvailable(harness.Context(t)))
 			})
 		})
 	}
@@ -341,7 +341,7 @@ func TestRecovery_StrayMemberLeavesClusterAlone(t *testing.T) {
 		stray := c.Node(3)
 		stray.Wipe()
 		stray.Restart(func(cfg *member.Config) { cfg.Size, cfg.Seeds = 1, []string{stray.Address()} })
-		require.NoError(t, stray.Coordinator().WaitReady(harness.Context(t)))
+		require.NoError(t, stray.Coordinator().WaitAvailable(harness.Context(t)))
 		harness.Recover(t, stray.Coordinator(), replace)
 		c.Node(2).Restart() // so that the client looks for other members
 
@@ -451,7 +451,7 @@ var adminIdentity = transport.Identity{Cluster: "locktest", Client: "admin", Adm
 func requireRecovered(t *testing.T, c *harness.Cluster, nodes ...*harness.Node) {
 	t.Helper()
 	for _, n := range nodes {
-		c.WaitFor(t, func() bool { return n.Status().Generation == 1 && n.Coordinator().Ready() == nil })
+		c.WaitFor(t, func() bool { return n.Status().Generation == 1 && n.Coordinator().Available() == nil })
 	}
 }
 
@@ -595,7 +595,7 @@ func TestRecovery_ServiceSwitchesToNewPods(t *testing.T) {
 			}
 			time.Sleep(catalog.RetireAfter + gracePeriod)
 			harness.RequireHeld(t, held)
-			require.NoError(t, next.Coordinator().Ready())
+			require.NoError(t, next.Coordinator().Available())
 			require.Equal(t, first, old.Status().ClusterID)
 			require.Equal(t, second, next.Status().ClusterID)
 		})
@@ -666,7 +666,7 @@ func TestRecovery_SparesExplainOutage(t *testing.T) {
 		client := d.connect()
 		time.Sleep(time.Second)
 		want := "the data of node-2, node-3, node-4 is lost or unreachable; no answer from " + silent.Address() + ".*someone must act"
-		for _, text := range []string{log.String(), spare.Status().Outage, client.Status().Outage, client.Ready().Error()} {
+		for _, text := range []string{log.String(), spare.Status().Outage, client.Status().Outage, client.Available().Error()} {
 			require.Regexp(t, want, text)
 		}
 

@@ -64,7 +64,7 @@ func TestStall_ServesThroughAnotherMember(t *testing.T) {
 					serve()
 				}
 				require.False(t, local())
-				require.NoError(t, n.Coordinator().Ready())
+				require.NoError(t, n.Coordinator().Available())
 
 				n.SetFaults(endStall)
 				testutil.Poll(t, "return to the local replica", local)
@@ -107,7 +107,7 @@ func TestStall_UnappliedRenewalDoesNotExtendLease(t *testing.T) {
 		a.SetFaults(endStall)
 		second := next.Lease()
 		require.Greater(t, second.Token(), lease.Token())
-		require.NoError(t, a.WaitReady(ctx))
+		require.NoError(t, a.WaitAvailable(ctx))
 		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 		require.ErrorIs(t, lease.EnsureRemaining(ctx, 1), coordinator.ErrLeaseLost)
 		require.NoError(t, second.Release(ctx))
@@ -128,7 +128,7 @@ func TestStall_NewLeaderServesNoStaleState(t *testing.T) {
 	}
 	holder := func(t *testing.T, n *harness.Node) token.Token {
 		t.Helper()
-		require.NoError(t, n.WaitReady(harness.Context(t)))
+		require.NoError(t, n.WaitAvailable(harness.Context(t)))
 		info := n.Inspect(t, "key")
 		require.NotNil(t, info.Holder)
 		var locked *coordinator.LockedError
@@ -201,7 +201,7 @@ func electStalledNode(t *testing.T) (*harness.Cluster, token.Token) {
 	testutil.Poll(t, "election", func() bool { return c.Leader("key") > 1 })
 	require.Equal(t, 2, c.Leader("key"))
 	synctest.Wait() // until the apply loop has stalled
-	require.NoError(t, node3.WaitReady(harness.Context(t)))
+	require.NoError(t, node3.WaitAvailable(harness.Context(t)))
 	info := node3.Inspect(t, "key")
 	require.NotNil(t, info.Holder)
 	return c, info.Holder.Token

@@ -119,7 +119,7 @@ func TestStarted_WithoutQuorum(t *testing.T) {
 			require.NoError(t, old.Started(), "an outage removes no process from its service")
 			require.NoError(t, updated.Started())
 			require.NoError(t, client.Started())
-			require.Error(t, updated.Ready())
+			require.Error(t, updated.Available())
 		})
 	}
 }

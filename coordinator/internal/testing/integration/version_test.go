@@ -119,7 +119,7 @@ func TestVersion_RollingUpgradeAndRollbackKeepLeases(t *testing.T) {
 		for _, ahead := range []int{1, 0} {
 			c.ahead = ahead
 			for _, n := range c.Nodes() {
-				require.NoError(t, n.Start().WaitReady(harness.Context(t)))
+				require.NoError(t, n.Start().WaitAvailable(harness.Context(t)))
 				time.Sleep(harness.TTL)
 				for i, client := range clients {
 					harness.RequireHeld(t, leases[i])
@@ -138,7 +138,7 @@ func TestVersion_TwoApartIsRejected(t *testing.T) {
 	for name, ahead := range map[string]struct{ members, client int }{"newer_client": {0, 2}, "newer_members": {2, 0}} {
 		runInBubble(t, name, func(t *testing.T) {
 			c := newVersionCluster(t, ahead.members)
-			err := c.connect(ahead.client).WaitReady(harness.Context(t))
+			err := c.connect(ahead.client).WaitAvailable(harness.Context(t))
 			require.ErrorIs(t, err, coordinator.ErrPeerRejected)
 			require.ErrorContains(t, err, "may differ by at most 1: upgrade the older process")
 		})

@@ -68,7 +68,7 @@ func TestWarnings_SharedZoneUntilSpareTakesOver(t *testing.T) {
 			d.awaitHealth(time.Minute, admin.AtRisk)
 			require.Contains(t, warningsOf(d.pods[0]), "the loss of zone a"+domain)
 
-			require.NoError(t, d.pods[0].Coordinator().WaitReady(harness.Context(t)))
+			require.NoError(t, d.pods[0].Coordinator().WaitAvailable(harness.Context(t)))
 			held := mustTryAcquire(t, d.pods[0].Coordinator(), "of the replaced member")
 			d.create(1, on("c"))
 			d.awaitHealth(90*time.Second, admin.Healthy)
@@ -171,7 +171,7 @@ func TestDiagnosis_FirstDeploymentIsStarting(t *testing.T) {
 		pod := d.create(3, logTo(&log))[0]
 		time.Sleep(10 * time.Second)
 		require.Regexp(t, "^starting", diagnosisOf(pod).Reason)
-		texts := fmt.Sprint(diagnosisOf(pod), admin.DescribeLocal(pod.Coordinator()), pod.Coordinator().Ready())
+		texts := fmt.Sprint(diagnosisOf(pod), admin.DescribeLocal(pod.Coordinator()), pod.Coordinator().Available())
 		d.requireSettled(3, time.Minute)
 		require.NotContains(t, texts+log.String(), "recover")
 	})
