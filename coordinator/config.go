@@ -60,7 +60,7 @@ type ClientConfig struct {
 
 	// TTL, Limits, Logger and Observers are the same as in member.Config. TTL must be from 4 × the
 	// members' ElectionTimeout to their MaxTTL. Connect does not know those values, so it may
-	// accept a TTL that makes acquires and Started fail with ErrInvalid. If TTL is zero and the
+	// accept a TTL that makes acquires and Ready fail with ErrInvalid. If TTL is zero and the
 	// client's policy allows less than DefaultTTL, the default is the policy's limit.
 	TTL       time.Duration
 	Limits    Limits

@@ -105,7 +105,7 @@ var (
 // groups that it has never needed and that would require more connections.
 //
 // Without a quorum, Available fails in every process. For a readiness probe, use
-// [Coordinator.Started] instead.
+// [Coordinator.Ready] instead.
 func (c *Coordinator) Available() error {
 	if err := c.checkAvailable(); err != nil {
 		return &Error{"Available", "", OutcomeNotApplied, err}

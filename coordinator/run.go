@@ -17,7 +17,7 @@ const signalHandoverWait = 5 * time.Minute
 // ctx should end when the process receives a termination signal, as that of
 // [os/signal.NotifyContext] does.
 //
-// When ctx ends, work's context is canceled, Started fails, and a member begins to hand over to a
+// When ctx ends, work's context is canceled, Ready fails, and a member begins to hand over to a
 // spare. Run waits for work without a time limit, and locks keep working meanwhile. Use
 // [context.WithoutCancel] for a job that should finish. The handover does not wait for that job, so
 // it completes even if the job outlasts the supervisor's grace period.

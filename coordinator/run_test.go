@@ -37,7 +37,7 @@ func TestRun(t *testing.T) {
 					}
 					synctest.Wait()
 					require.Equal(t, tt.signal || tt.fatal, ctx.Err() != nil)
-					require.Equal(t, tt.signal || tt.fatal, c.Started() != nil)
+					require.Equal(t, tt.signal || tt.fatal, c.Ready() != nil)
 					require.Equal(t, tt.fatal, c.Live() != nil)
 					return tt.result(ctx)
 				})

@@ -27,8 +27,8 @@ const (
 	maxLoggedPeers = 8
 )
 
-// Started returns nil once a rollout may go on to the next process. Use it as the readiness probe
-// of a service; package observe serves it as /startedz. It does not block.
+// Ready returns nil once a rollout may go on to the next process. Use it as the readiness probe
+// of a service; package observe serves it as /readyz. It does not block.
 //
 // A member has started when its own replicas vote and have caught up, however long that takes. It
 // also waits while a group replaces a lost voter, unless it has restarted as a voter of that group.
@@ -47,16 +47,16 @@ const (
 // mistake stops. A few mistakes, such as a wrong port, look exactly like an outage and do not stop
 // their rollout; see "A rollout during an outage" in docs/operations.md.
 //
-// Until the process has started, the error says what it waits for. Afterwards Started fails only
+// Until the process has started, the error says what it waits for. Afterwards Ready fails only
 // with [ErrClosed], once the process begins to stop. Unlike [Coordinator.Available], it thus keeps a
 // service reachable while the cluster has no quorum. Do not use it as a startup probe, which would
 // kill a member that needs long to catch up.
-func (c *Coordinator) Started() error {
+func (c *Coordinator) Ready() error {
 	if c.stopping.Load() {
-		return &Error{"Started", "", OutcomeNotApplied, cmp.Or(c.closedErr(), ErrClosed)}
+		return &Error{"Ready", "", OutcomeNotApplied, cmp.Or(c.closedErr(), ErrClosed)}
 	}
 	if err := cmp.Or(c.closedErr(), c.checkStarted()); err != nil {
-		return &Error{"Started", "", OutcomeNotApplied, err}
+		return &Error{"Ready", "", OutcomeNotApplied, err}
 	}
 	return nil
 }

@@ -221,7 +221,7 @@ func TestLogger_NilSendsWarningsToDefault(t *testing.T) {
 	})
 }
 
-func TestStarted_FailsWithTTLThatClusterRefuses(t *testing.T) {
+func TestReady_FailsWithTTLThatClusterRefuses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const maxTTL = coordinator.DefaultTTL / 2
 		c := locktest.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) {
@@ -236,7 +236,7 @@ func TestStarted_FailsWithTTLThatClusterRefuses(t *testing.T) {
 		withSetting := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TTL = time.Minute })
 		time.Sleep(2 * time.Minute)
 		for _, n := range []*locktest.Node{c.Node(3), withDefault, withSetting} {
-			err := n.Coordinator().Started()
+			err := n.Coordinator().Ready()
 			assert.ErrorIs(t, err, coordinator.ErrInvalid, "node %d", n.ID())
 			assert.ErrorContains(t, err, "palisadectl recover --replace", "node %d", n.ID())
 		}

@@ -201,7 +201,7 @@ type Config struct {
 	//
 	// The member reads the file every second. If it is missing, empty or invalid, the member keeps
 	// the last valid policies. If there were none since Open, it serves no clients other than
-	// admins, but still votes and takes its own locks. Open does not fail, but Coordinator.Started
+	// admins, but still votes and takes its own locks. Open does not fail, but Coordinator.Ready
 	// does, which stops a rollout. Logger gets the cause, and admin.Describe has a warning.
 	PolicyFile string
 

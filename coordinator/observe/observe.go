@@ -5,7 +5,7 @@
 //	go http.ListenAndServe(":8080", handler)
 //	c, err := member.Open(ctx, cfg) // or coordinator.Connect
 //
-// It serves /livez, /startedz, /metrics and /dashboard/; see [Handler].
+// It serves /livez, /readyz, /metrics and /dashboard/; see [Handler].
 //
 // To choose among the observers, use packages [logs], [metrics] and [dashboard] directly. Package
 // tracing adds OpenTelemetry spans.
@@ -60,7 +60,7 @@ type Options struct {
 // A Handler serves the HTTP endpoints of one member or client:
 //
 //	/livez       200 or 503; see [coordinator.Coordinator.Live]
-//	/startedz    200 or 503; see [coordinator.Coordinator.Started]
+//	/readyz      200 or 503; see [coordinator.Coordinator.Ready]
 //	/metrics     Prometheus metrics
 //	/dashboard/  the dashboard, to which / redirects
 //
@@ -140,10 +140,10 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, "ok\n")
 	case path == "/livez":
 		serveProbe(w, r, c.Live)
-	case path == "/startedz" && c == nil:
+	case path == "/readyz" && c == nil:
 		http.Error(w, "starting: Open or Connect has not returned yet", http.StatusServiceUnavailable)
-	case path == "/startedz":
-		serveProbe(w, r, c.Started)
+	case path == "/readyz":
+		serveProbe(w, r, c.Ready)
 	case path == "/metrics":
 		h.exporter.ServeHTTP(w, r)
 	case strings.HasPrefix(path, dashboardPath+"/"):
@@ -153,7 +153,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Location", "dashboard/")
 		w.WriteHeader(http.StatusFound)
 	default:
-		http.Error(w, "not found; try /livez, /startedz, /metrics or /dashboard/", http.StatusNotFound)
+		http.Error(w, "not found; try /livez, /readyz, /metrics or /dashboard/", http.StatusNotFound)
 	}
 }
 

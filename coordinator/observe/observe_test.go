@@ -44,7 +44,7 @@ var (
 )
 
 func probe(h http.Handler) probes {
-	return probes{get(h, "/livez").Code, get(h, "/startedz").Code}
+	return probes{get(h, "/livez").Code, get(h, "/readyz").Code}
 }
 
 // newMember starts a cluster of one member with the given observers.
@@ -102,7 +102,7 @@ func TestInstall_MemberProbes(t *testing.T) {
 
 		cluster.Node(1).Close()
 		require.Equal(t, notReady, probe(h), "after Close")
-		require.Contains(t, body(h, "/startedz"), coordinator.ErrClosed.Error())
+		require.Contains(t, body(h, "/readyz"), coordinator.ErrClosed.Error())
 		require.Contains(t, body(h, "/metrics"), "\npalisade_up 0\n")
 
 		// The handler follows the configuration to its next Coordinator.
@@ -133,7 +133,7 @@ func TestInstall_MemberAndClientInOneProcess(t *testing.T) {
 		cluster.Node(1).Close()
 		client := cluster.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Observers = clientObservers }).Coordinator()
 		require.Equal(t, notReady, probe(clientHandler))
-		require.Contains(t, body(clientHandler, "/startedz"), "not connected to any member")
+		require.Contains(t, body(clientHandler, "/readyz"), "not connected to any member")
 
 		cluster.Node(1).Restart()
 		lease, err := client.Acquire(t.Context(), "report/42")
@@ -265,7 +265,7 @@ func TestHandler_Paths(t *testing.T) {
 		mux.Handle(mount.pattern, http.StripPrefix(mount.strip, h))
 		for path, want := range map[string]int{
 			"livez":               http.StatusOK,
-			"startedz":            http.StatusServiceUnavailable,
+			"readyz":              http.StatusServiceUnavailable,
 			"metrics":             http.StatusOK,
 			"dashboard/":          http.StatusOK,
 			"dashboard/style.css": http.StatusOK,

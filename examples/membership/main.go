@@ -63,7 +63,7 @@ func main() {
 	for i, old := range nodes {
 		// A process must be among its own seeds.
 		nodes[i] = start(fmt.Sprint("new-", i+1), addrs[3+i], addrs)
-		for nodes[i].Started() != nil { // the readiness probe
+		for nodes[i].Ready() != nil { // the readiness probe
 			check(ctx.Err())
 			time.Sleep(100 * time.Millisecond)
 		}

@@ -37,7 +37,7 @@ x-service: &service
     postgres:
       condition: service_healthy
   healthcheck:
-    test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:8080/startedz"]
+    test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:8080/readyz"]
     interval: 2s
     start_period: 1m
   stop_grace_period: 90s

@@ -94,7 +94,7 @@ func TestService(t *testing.T) {
 	testutil.Poll(t, "the first row", func() bool { return db.lastRow().token != 0 })
 	client.start()
 	for _, p := range append(slices.Clone(members), client) {
-		p.awaitPage("/startedz", http.StatusOK, "ok")
+		p.awaitPage("/readyz", http.StatusOK, "ok")
 		p.awaitPage("/metrics", http.StatusOK, "\npalisade_available 1\n")
 		p.awaitPage("/dashboard/find?prefix=service", http.StatusOK, "service/leader")
 	}
@@ -111,7 +111,7 @@ func TestService(t *testing.T) {
 		if proxy.hasConnection() {
 			break
 		}
-		leader.awaitPage("/startedz", http.StatusOK, "ok")
+		leader.awaitPage("/readyz", http.StatusOK, "ok")
 	}
 
 	// The client has begun a write, which the proxy delays.

@@ -25,7 +25,7 @@ var fenceSchema = sqlfence.Schema(sqlfence.PostgreSQL)
 func coordinate(ctx context.Context, mux *http.ServeMux, l *ledger) error {
 	var observers []coordinator.Observer
 	handler := observe.Install(&observers, observe.Options{})
-	mux.Handle("/", handler) // /livez, /startedz, /metrics and /dashboard/
+	mux.Handle("/", handler) // /livez, /readyz, /metrics and /dashboard/
 
 	c, err := member.OpenOrConnect(ctx, observers...)
 	if err != nil {

@@ -92,7 +92,7 @@ spec:
           # certificate are wrong. Do not use it as a startup probe.
           readinessProbe:
             httpGet:
-              path: /startedz
+              path: /readyz
               port: http
             periodSeconds: 2
             timeoutSeconds: 5

@@ -70,7 +70,7 @@ func (rel release) isMisconfigured() bool { return rel.misspelledSeed || rel.oth
 // A strategy limits a rollout, relative to deployment.processes.
 type strategy struct {
 	surge       int  // how many more processes may run
-	unavailable int  // how many fewer may have passed Started
+	unavailable int  // how many fewer may have passed Ready
 	volumes     bool // a node restarts with its disk, instead of being replaced
 	recreate    bool // no node is created until all old ones are gone
 	slowDrain   bool // the work of a process outlasts the grace period
@@ -215,7 +215,7 @@ func (r *run) sleep(d time.Duration) {
 }
 
 // orchestrate starts and stops the processes that it may now, and reports whether work remains.
-// Like Kubernetes, it waits for Started, but not for a terminating process whose disk it does not
+// Like Kubernetes, it waits for Ready, but not for a terminating process whose disk it does not
 // need.
 func (r *run) orchestrate() (unfinished bool) {
 	r.forgetRepaired()
@@ -273,7 +273,7 @@ func (r *run) mayTerminate(n *node) bool {
 	if undoing && (!r.Ephemeral || n.otherCA != nil && (r.mayLoseQuorum || !r.singleFault)) {
 		return true
 	}
-	hasStarted := func(n *node) bool { return n.running() && n.process.Coordinator.Started() == nil }
+	hasStarted := func(n *node) bool { return n.running() && n.process.Coordinator.Ready() == nil }
 	broken := r.Ephemeral && !hasStarted(n)
 	available := filter(without(r.members, n), func(other *node) bool { return hasStarted(other) || broken && other.outdated })
 	return len(available) >= r.processes-r.strategy.unavailable
@@ -518,7 +518,7 @@ func (r *run) releaseMistake(n *node) effect {
 	r.sleep(gracePeriod + r.upTo(gracePeriod))
 	return effect{affected: slices.Concat(before, r.members), checkReaction: func() {
 		for _, n := range filter(r.members, (*node).isMisconfigured) {
-			require.Error(r.t, n.process.Coordinator.Started(), "%v is misconfigured", n)
+			require.Error(r.t, n.process.Coordinator.Ready(), "%v is misconfigured", n)
 			r.reached.add("misconfigured processes checked", 1)
 		}
 	}}

@@ -259,8 +259,8 @@ func (n *Node) WaitAvailable(Empty, *Empty) error {
 	}
 }
 
-// Started is the readiness probe.
-func (n *Node) Started(Empty, *Empty) error { return n.coord.Started() }
+// Ready is the readiness probe.
+func (n *Node) Ready(Empty, *Empty) error { return n.coord.Ready() }
 
 // Resize sets the number of members and waits until the cluster has reconciled.
 func (n *Node) Resize(size int, _ *Empty) error {

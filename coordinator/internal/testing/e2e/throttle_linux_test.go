@@ -51,7 +51,7 @@ func TestReplace_ManyGroups(t *testing.T) {
 			require.NoError(t, os.RemoveAll(c.dataDir(3)))
 			limit(c.spawn(3).cmd)
 			c.running[3].call("Open", c.nodeConfig(3), nil)
-			for c.running[3].try("Started", nil, nil) != nil {
+			for c.running[3].try("Ready", nil, nil) != nil {
 				require.Less(t, time.Since(start), replaceTimeout)
 				time.Sleep(time.Second)
 			}

@@ -87,7 +87,7 @@ func (d *deployment) create(n int, changes ...func(*member.Config)) (pods []*har
 func (d *deployment) add(n int) {
 	d.t.Helper()
 	for _, pod := range d.create(n) {
-		d.eventually(stalledStart, pod.Coordinator().Started)
+		d.eventually(stalledStart, pod.Coordinator().Ready)
 	}
 }
 
@@ -338,6 +338,6 @@ func TestDeployment_MisspelledSeedStartsNoCluster(t *testing.T) {
 			return d.lookup(ctx, from, host)
 		})
 		time.Sleep(gracePeriod)
-		require.ErrorContains(t, pods[0].Coordinator().Started(), "typo:7400")
+		require.ErrorContains(t, pods[0].Coordinator().Ready(), "typo:7400")
 	})
 }

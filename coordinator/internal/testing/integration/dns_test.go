@@ -227,7 +227,7 @@ func TestDNS_RolloutWithStaleCache(t *testing.T) {
 					time.Sleep(tt.downtime)
 					addresses[id] = fmt.Sprintf("10.0.1.%d:7400", id)
 					pod := c.Node(id).Start()
-					for pod.Started() != nil {
+					for pod.Ready() != nil {
 						require.Less(t, time.Since(start), cacheTime, "node %d waits for DNS", id)
 						time.Sleep(time.Second) // the shortest period of a probe
 					}

@@ -105,7 +105,7 @@ func TestHandover_UndialableSpareStopsRollout(t *testing.T) {
 				}
 				spare := d.create(1, func(cfg *member.Config) { cfg.Advertise = address })[0].Coordinator()
 				time.Sleep(stalledStart)
-				require.ErrorContains(t, spare.Started(), "cannot dial this process at "+address)
+				require.ErrorContains(t, spare.Ready(), "cannot dial this process at "+address)
 
 				d.terminate(1)
 				d.terminating.Wait()
@@ -133,7 +133,7 @@ func TestHandover_RepairOffStopsRollout(t *testing.T) {
 			d.terminating.Wait()
 			spare := d.create(1)[0].Coordinator()
 			time.Sleep(stalledStart)
-			require.ErrorContains(t, spare.Started(), "automatic repair is off")
+			require.ErrorContains(t, spare.Ready(), "automatic repair is off")
 
 			require.NoError(t, admin.RemoveMember(harness.Context(t), client, old))
 			d.requireSettled(3, gracePeriod)

@@ -324,7 +324,7 @@ func TestPolicy_MissingAndDifferingFiles(t *testing.T) {
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
 		require.ErrorContains(t, err, "until it can load its policy file")
 		require.Equal(t, 3, strings.Count(warnings(), "serves no clients"))
-		require.ErrorContains(t, c.Node(1).Coordinator().Started(), "policy file")
+		require.ErrorContains(t, c.Node(1).Coordinator().Ready(), "policy file")
 
 		// One member that accepts a tenant is enough.
 		files[1].Set(t, "")
@@ -338,7 +338,7 @@ func TestPolicy_MissingAndDifferingFiles(t *testing.T) {
 		files[2].Set(t, "")
 		files[3].Set(t, "")
 		require.Empty(t, warnings())
-		require.NoError(t, c.Node(1).Coordinator().Started())
+		require.NoError(t, c.Node(1).Coordinator().Ready())
 		files[3].Set(t, "invalid")
 		require.Contains(t, warnings(), "enforces the previous one")
 	})

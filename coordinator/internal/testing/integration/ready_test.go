@@ -36,10 +36,10 @@ func TestAvailable_WaitsForReplacement(t *testing.T) {
 		require.ErrorIs(t, third.Available(), coordinator.ErrUnavailable)
 		require.ErrorContains(t, third.Available(), "become voters")
 		time.Sleep(stalledStart)
-		require.ErrorContains(t, third.Started(), "become voters", "there is no time limit with a quorum")
+		require.ErrorContains(t, third.Ready(), "become voters", "there is no time limit with a quorum")
 		blockStep("")
 		testutil.Poll(t, "the replacement", func() bool { return third.Available() == nil })
-		require.NoError(t, third.Started())
+		require.NoError(t, third.Ready())
 	})
 }
 

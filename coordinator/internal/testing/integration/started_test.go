@@ -31,7 +31,7 @@ func newMemberTLS(t *testing.T) (ofMember, ofClient transport.TLS) {
 	return certs.Files(dir, transport.Identity{Member: true}), certs.Files(dir, transport.Identity{Client: "app"})
 }
 
-func TestStarted_MistakeStopsRollout(t *testing.T) {
+func TestReady_MistakeStopsRollout(t *testing.T) {
 	testutil.Integration(t)
 	for mistake, cause := range map[string]string{"seed": "typo:7400", "CA": "unknown authority"} {
 		for name, storage := range map[string]member.Storage{"ephemeral": member.Ephemeral, "persistent": member.Persistent} {
@@ -73,17 +73,17 @@ func TestStarted_MistakeStopsRollout(t *testing.T) {
 						cfg.TTL = coordinator.DefaultTTL
 					})
 					time.Sleep(stalledStart)
-					require.ErrorContains(t, updated.Coordinator().Started(), cause)
+					require.ErrorContains(t, updated.Coordinator().Ready(), cause)
 					require.Empty(t, updated.Status().Outage, "the cluster works")
 					require.Regexp(t, "waiting for the cluster.*"+cause, log.String())
-					require.ErrorContains(t, client.Coordinator().Started(), cause)
+					require.ErrorContains(t, client.Coordinator().Ready(), cause)
 				})
 			})
 		}
 	}
 }
 
-func TestStarted_ServiceOmitsUnreadyPods(t *testing.T) {
+func TestReady_ServiceOmitsUnreadyPods(t *testing.T) {
 	for name, running := range map[string]int{"first deployment": 0, "running cluster": 3} {
 		runInBubble(t, name, func(t *testing.T) {
 			d := newDeployment(t)
@@ -91,19 +91,19 @@ func TestStarted_ServiceOmitsUnreadyPods(t *testing.T) {
 			pod := d.AddNode().Coordinator()
 			d.kill(min(running, 1))
 			time.Sleep(stalledStart)
-			require.ErrorContains(t, pod.Started(), "publishNotReadyAddresses")
+			require.ErrorContains(t, pod.Ready(), "publishNotReadyAddresses")
 			require.False(t, pod.Status().Member.Admitted, "a recovery would not find this voter")
 		})
 	}
 }
 
 // A rollout must be able to deploy a fix during an outage.
-func TestStarted_WithoutQuorum(t *testing.T) {
+func TestReady_WithoutQuorum(t *testing.T) {
 	for name, wipe := range map[string]bool{"with a store": false, "without a store": true} {
 		runInBubble(t, name, func(t *testing.T) {
 			c := harness.New(t, 5, harness.DefaultTimeouts, harness.Layout(2, 5))
 			old := c.Node(1).Coordinator()
-			c.WaitFor(t, func() bool { return old.Started() == nil })
+			c.WaitFor(t, func() bool { return old.Ready() == nil })
 			for _, n := range c.Nodes()[1:] {
 				n.Kill()
 			}
@@ -112,20 +112,20 @@ func TestStarted_WithoutQuorum(t *testing.T) {
 			}
 			updated := c.Node(2).Start()
 			client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Seeds = []string{c.Node(3).Address()} }).Coordinator()
-			require.Error(t, updated.Started())
-			require.ErrorIs(t, client.Started(), coordinator.ErrUnavailable)
+			require.Error(t, updated.Ready())
+			require.ErrorIs(t, client.Ready(), coordinator.ErrUnavailable)
 
 			time.Sleep(promptStart)
-			require.NoError(t, old.Started(), "an outage removes no process from its service")
-			require.NoError(t, updated.Started())
-			require.NoError(t, client.Started())
+			require.NoError(t, old.Ready(), "an outage removes no process from its service")
+			require.NoError(t, updated.Ready())
+			require.NoError(t, client.Ready())
 			require.Error(t, updated.Available())
 		})
 	}
 }
 
 // The rollout follows the settings of examples/deploy/ephemeral.
-func TestStarted_UndoOfLateCrash(t *testing.T) {
+func TestReady_UndoOfLateCrash(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -144,7 +144,7 @@ func TestStarted_UndoOfLateCrash(t *testing.T) {
 
 		undone := time.Now()
 		for _, pod := range d.create(3, defaultMaxTTL) {
-			d.eventually(dnsTTL+promptStart, pod.Coordinator().Started)
+			d.eventually(dnsTTL+promptStart, pod.Coordinator().Ready)
 		}
 		time.Sleep(minReady)
 		d.kill(3)
