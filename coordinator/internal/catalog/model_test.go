@@ -106,6 +106,7 @@ func (c *cluster) deliver(node NodeID, next *Catalog) {
 		d.catalog, d.Cluster, d.Version, d.WasAdmitted = next, next.ID, next.Version, d.WasAdmitted || next.Admits(node, d.Store)
 		if d.WasAdmitted && !next.Admits(node, d.Store) { // the process continues with an empty store
 			empty := c.startEmpty(node)
+			empty.Name = d.Name
 			empty.Stopping = d.Stopping
 			empty.Uptime = d.Uptime
 			empty.Ephemeral = d.Ephemeral

@@ -12,7 +12,7 @@ import (
 // Plan returns the next version of c, or c itself if there is nothing to change.
 //
 // In order, Plan advances the recovery wait, records the progress that the groups' leaders report,
-// chooses the successors that are due, advances the exchanges, spreads the members over the zones,
+// chooses the successors that are due, advances the exchanges, exchanges a member for a better one,
 // rebalances the replicas if every member that can receive one is running, and raises the machine
 // version.
 //
@@ -25,7 +25,7 @@ func (c *Catalog) Plan(reports Reports, times Times) *Catalog {
 	next.updateMembers(reports)
 	next.chooseMembers(reports, times)
 	next.place(reports)
-	if next.spreadMembers(reports, times) { // after place, which may spread a group without a spare
+	if next.improveMembers(reports, times) { // after place, which may spread a group without a spare
 		next.place(reports)
 	}
 	next.rebalance(reports)

@@ -18,6 +18,7 @@ import (
 //	bootstrap MEMBERS [groups=1] [replicas=0] [wait=D] [zones=a,b,c]          zones also of later nodes
 //	start NODE [dir=2a] [version=3] [address=A] [zone=Z] [draining] [behind] default: an empty store
 //	start ... stopping [persistent]
+//	pods NODE...                                              name them pod-0, pod-1 and so on
 //	uptime [NODE...] for=D                                    default: of all running nodes
 //	resize N [id=N]
 //	handover NODE                                             print what the node waits for
@@ -67,6 +68,10 @@ func (c *cluster) run(cmd *scenariotest.Command) string {
 	case "stop":
 		for i := range cmd.Args() {
 			delete(c.up, node(i))
+		}
+	case "pods":
+		for i := range cmd.Args() {
+			c.up[node(i)].Name = fmt.Sprint("pod-", i)
 		}
 	case "uptime":
 		uptime, _ := RoundUptime(cmd.Duration("for", 0))

@@ -91,7 +91,8 @@ func (c *Catalog) sharingZone(zone string, except NodeID) int {
 //  2. D and E replace A and B, although spares of the old release are running.
 //  3. D and E die, and with them the quorum.
 //
-// Of two proven spares in equally good zones, the older is better, in case the release dies later.
+// Of two spares in equally good zones, a preferred one is better. Failing that, the older is, in
+// case the release dies later.
 func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) {
 	if i := slices.IndexFunc(c.Members, func(m Member) bool { return c.canReinstate(m, reports) }); i >= 0 {
 		c.Members[i].Exchange = ""
@@ -108,6 +109,7 @@ func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) 
 			falseFirst(reports[a.ID].Draining, reports[b.ID].Draining),
 			falseFirst(!reports[a.ID].isProven(), !reports[b.ID].isProven()),
 			cmp.Compare(c.sharingZone(a.Zone, replaced), c.sharingZone(b.Zone, replaced)),
+			falseFirst(!c.isPreferred(a), !c.isPreferred(b)),
 			cmp.Compare(reports[b.ID].Uptime, reports[a.ID].Uptime),
 		)
 	})
@@ -144,8 +146,8 @@ func falseFirst(a, b bool) int {
 	return 1
 }
 
-// canReinstate reports whether m is being exchanged for a reason that has passed, or only for its
-// zone.
+// canReinstate reports whether m is being exchanged for a reason that has passed, or only by
+// improveMembers.
 func (c *Catalog) canReinstate(m Member, reports Reports) bool {
 	wanted := !m.Leaving && !m.Stopping && !m.Unwanted
 	return m.Exchange != "" && wanted && reports.Running(m) && reports[m.ID].MachineVersion >= c.MachineVersion
@@ -169,8 +171,12 @@ func (c *Catalog) exchangeReason(m Member, reports Reports) (reason string, dela
 		return "an operator has removed it", 0
 	case c.AutoRepair.Disabled:
 		return "", 0
-	case m.Stopping:
+	case m.Stopping && !c.isPreferred(m):
 		return "its process is stopping", 0
+	case m.Stopping && !c.keepsVote(m, reports):
+		// If the StatefulSet is being scaled to zero, the spares are about to stop too. They must
+		// not get the votes just because their signals arrive a moment later.
+		return "its process is stopping", brief
 	case c.isJoining(m.ID) && (!reports.Running(m) || c.hasStalledReplica(m, reports)):
 		return "its replicas do not catch up", brief
 	case reports.Running(m), c.connectedTo(m, reports) != 0:
@@ -263,7 +269,8 @@ func (c *Catalog) grow(reports Reports) {
 }
 
 // shrink removes the candidates beyond Size: first those that are down, then those that are about
-// to go, then those that do not vote yet, and then those that share a zone.
+// to go, then those that do not vote yet, then those that share a zone, and then those that are
+// not preferred.
 func (c *Catalog) shrink(reports Reports) {
 	for len(c.candidates()) > c.Size {
 		worst := slices.MaxFunc(c.candidates(), func(a, b Member) int {
@@ -272,6 +279,7 @@ func (c *Catalog) shrink(reports Reports) {
 				falseFirst(a.Stopping || a.Unwanted, b.Stopping || b.Unwanted),
 				falseFirst(c.isJoining(a.ID), c.isJoining(b.ID)),
 				cmp.Compare(c.sharingZone(a.Zone, 0), c.sharingZone(b.Zone, 0)),
+				falseFirst(!c.isPreferred(a), !c.isPreferred(b)),
 			)
 		})
 		worst.Leaving = true
@@ -365,7 +373,7 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 // go on.
 //
 // A member with persistent storage loses nothing by exiting, so it waits only if the handover can
-// proceed.
+// proceed. A preferred member normally has no handover; see keepsVote.
 func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 	if c.IsSpare(node) {
 		return c.spareExitProblem(reports)
@@ -373,7 +381,6 @@ func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 	if c == nil || !c.hasAnyReplica(node) || c.Size == 1 {
 		return ""
 	}
-	stays := func(m Member) bool { return reports.Running(m) && !m.Stopping && !reports[m.ID].Stopping }
 	mayStay := func(m Member) bool {
 		if reports.Running(m) {
 			return !reports[m.ID].Stopping
@@ -384,7 +391,7 @@ func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 	switch {
 	case !self.Stopping && c.HasQuorum(reports):
 		return "waiting for the cluster to record that this member is stopping"
-	case !reports[node].Ephemeral && !c.canHandOver(self, reports):
+	case !reports[node].Ephemeral && !c.canHandOver(self, reports), c.keepsVote(self, reports):
 		return ""
 	case len(c.spares(reports)) > 0:
 		return "waiting for a spare to replace this member"
@@ -397,15 +404,25 @@ func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 	case len(c.candidates()) < minReplicas:
 		return "waiting for a third member, because this one is the only voter"
 	}
+	if other, found := c.findUnreliablePeer(node, reports); found {
+		return fmt.Sprintf("waiting for a spare, because %s is down, stopping or not yet a voter", other.Label())
+	}
+	return ""
+}
+
+// findUnreliablePeer returns a member that shares a group with node, and is down, is stopping, or
+// is joining or leaving that group.
+func (c *Catalog) findUnreliablePeer(node NodeID, reports Reports) (_ Member, found bool) {
+	stays := func(m Member) bool { return reports.Running(m) && !m.Stopping && !reports[m.ID].Stopping }
 	for g := range c.replicasOn(node) {
 		for _, r := range g.Replicas {
 			other, _ := c.Member(r.ID.Node())
 			if other.ID != node && (!stays(other) || !r.Stable()) {
-				return fmt.Sprintf("waiting for a spare, because %s is down, stopping or not yet a voter", other.Label())
+				return other, true
 			}
 		}
 	}
-	return ""
+	return Member{}, false
 }
 
 // spareExitProblem is HandoverProblem for a spare. The reports must be from after the members have

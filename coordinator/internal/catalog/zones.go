@@ -60,42 +60,59 @@ func (c *Catalog) dependsOn(zone string) (groups int, members []NodeID) {
 	return groups, sortedSet(members)
 }
 
-// spreadMembers exchanges one member of a zone whose loss would stop a group for a spare in a zone
-// with at least two members fewer, and reports whether it did. Without it:
+// improveMembers exchanges one working member for a spare that would be a better one, and reports
+// whether it did. Without it:
 //
 //  1. A, B and C run on three machines, each of which is a zone. C's machine is drained, and its
 //     successor starts beside A.
 //  2. The machine returns, and a spare starts there. No member has a reason to leave.
 //  3. A's machine dies, and takes two of the three voters with it.
 //
-// These exchanges come to an end, because each lowers the number of pairs of members that share a
-// zone. If the spare does not catch up, addCandidate takes the member back. The spare is then in
-// ChosenLast, and is not tried again.
-func (c *Catalog) spreadMembers(reports Reports, times Times) bool {
-	if c.AutoRepair.Disabled || len(c.zones()) == 0 || !c.isSettled(reports) {
-		return false
-	}
+// These exchanges come to an end. Each lowers the number of pairs of members that share a zone, or
+// else keeps that number and adds a preferred member. If the spare does not catch up, addCandidate
+// takes the member back. The spare is then in ChosenLast, and is not tried again.
+func (c *Catalog) improveMembers(reports Reports, times Times) bool {
 	spares := slices.DeleteFunc(c.spares(reports), func(spare Member) bool {
 		r := reports[spare.ID]
-		return spare.Zone == "" || !r.isProven() || r.Draining || slices.Contains(c.ChosenLast, spare.ID)
+		return !r.isProven() || r.Draining || slices.Contains(c.ChosenLast, spare.ID)
 	})
+	if len(spares) == 0 || len(c.Members) < minReplicas || c.AutoRepair.Disabled || !c.isSettled(reports) {
+		return false
+	}
 	slices.SortStableFunc(spares, func(a, b Member) int { return c.sharingZone(a.Zone, 0) - c.sharingZone(b.Zone, 0) })
-	for _, m := range c.Members {
-		spare, found := find(spares, func(spare Member) bool { return spare.Ephemeral == m.Ephemeral })
-		if !found || c.sharingZone(spare.Zone, m.ID) >= c.sharingZone(m.Zone, m.ID) {
-			continue
+	for _, spare := range spares {
+		for _, m := range c.Members {
+			reason := c.improvementReason(m, spare)
+			if reason == "" {
+				continue
+			}
+			c.addMember(spare)
+			m.Exchange = fmt.Sprintf("%s replaces %s, because %s", c.Label(spare.ID), c.Label(m.ID), reason)
+			m.SharesZone = true
+			c.setMember(m)
+			c.recordRepair(RepairHandover, m.ID, times, m.Exchange)
+			return true
 		}
-		if _, needed := c.dependsOn(m.Zone); !slices.Contains(needed, m.ID) {
-			continue
-		}
-		c.addMember(spare)
-		m.Exchange = fmt.Sprintf("%s replaces %s, because it shares zone %s with another member", c.Label(spare.ID), c.Label(m.ID), m.Zone)
-		m.SharesZone = true
-		c.setMember(m)
-		c.recordRepair(RepairHandover, m.ID, times, m.Exchange)
-		return true
 	}
 	return false
+}
+
+// improvementReason says why spare would be a better member than m, or returns "".
+func (c *Catalog) improvementReason(m, spare Member) string {
+	if spare.Ephemeral != m.Ephemeral || spare.Zone == "" && m.Zone != "" {
+		return ""
+	}
+	sharingBefore := c.sharingZone(m.Zone, m.ID)
+	sharingAfter := c.sharingZone(spare.Zone, m.ID)
+	if sharingAfter < sharingBefore {
+		if _, needed := c.dependsOn(m.Zone); slices.Contains(needed, m.ID) {
+			return fmt.Sprintf("it shares zone %s with another member", m.Zone)
+		}
+	}
+	if sharingAfter <= sharingBefore && c.isPreferred(spare) && !c.isPreferred(m) {
+		return fmt.Sprintf("it is not among the first %d pods", c.Size)
+	}
+	return ""
 }
 
 // isSettled reports whether all replicas work, and no change or rollout is in progress. A process

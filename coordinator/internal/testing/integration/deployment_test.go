@@ -22,6 +22,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -29,6 +30,7 @@ const (
 	serviceHost = "peers"
 	serviceSeed = serviceHost + ":7400"
 	gracePeriod = 30 * time.Second
+	minReady    = 30 * time.Second // minReadySeconds in examples/deploy
 	// maxPause is the longest time without a grant that a rollout may cause.
 	maxPause = 3 * time.Second
 )
@@ -242,6 +244,54 @@ func TestDeployment_KeepsLeases(t *testing.T) {
 			d.add(3)
 			requireUndisturbed(t, d.connect(), func() { change(d) })
 			d.requireSettled(3, promptly)
+		})
+	}
+}
+
+// Six pods of a StatefulSet have a rollout, and are then scaled to zero and to three.
+func TestDeployment_FirstPodsKeepQuorum(t *testing.T) {
+	testutil.Integration(t)
+	for name, tt := range map[string]struct{ restart, afterRollout time.Duration }{
+		"prompt restarts": {restart: time.Second},
+		"slow restarts":   {restart: 2 * member.DefaultReplaceAfter, afterRollout: 2 * time.Minute},
+	} {
+		runInBubble(t, name, func(t *testing.T) {
+			d := newDeployment(t)
+			// The pods are created in the order of a rollout, so that their IDs do not favor the
+			// first three.
+			for ordinal := 5; ordinal >= 0; ordinal-- {
+				d.create(1, func(cfg *member.Config) {
+					cfg.Storage = member.Persistent
+					cfg.Name = fmt.Sprint("ledger-", ordinal)
+					cfg.Zone = fmt.Sprint("node", ordinal%3)
+				})
+			}
+			d.requireSettled(3, gracePeriod)
+			stop := func(pod *harness.Node) {
+				assert.NoError(t, pod.Coordinator().Shutdown(harness.Context(t)))
+				pod.Kill()
+			}
+			requireUndisturbed(t, d.connect(), func() {
+				for _, pod := range d.pods {
+					time.Sleep(minReady)
+					stop(pod)
+					time.Sleep(tt.restart)
+					d.eventually(stalledStart, pod.Start().Ready)
+				}
+			})
+			time.Sleep(tt.afterRollout)
+
+			// In the worst case, the members get their signals before the spares.
+			for _, pod := range slices.Backward(d.pods) {
+				d.terminating.Go(func() { stop(pod) })
+				time.Sleep(time.Second / 2)
+			}
+			d.terminating.Wait()
+			d.kill(3)
+			for _, pod := range d.pods {
+				pod.Start()
+			}
+			d.requireSettled(3, gracePeriod)
 		})
 	}
 }

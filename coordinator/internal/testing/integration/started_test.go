@@ -124,14 +124,14 @@ func TestReady_WithoutQuorum(t *testing.T) {
 	}
 }
 
-// The rollout follows the settings of examples/deploy/ephemeral.
+// The undo follows the runbook, which deletes each pod of the bad release when it has crashed.
 func TestReady_UndoOfLateCrash(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const (
-			minReady  = 30 * time.Second
-			maxOutage = 240 * time.Second
+			lastCrash = 20 * time.Second
+			maxOutage = 180 * time.Second
 		)
 		d := newDeployment(t)
 		d.create(3, defaultMaxTTL)
@@ -143,11 +143,13 @@ func TestReady_UndoOfLateCrash(t *testing.T) {
 		d.cacheAnswers()
 
 		undone := time.Now()
-		for _, pod := range d.create(3, defaultMaxTTL) {
+		d.kill(2)
+		d.create(3, defaultMaxTTL)
+		time.Sleep(lastCrash)
+		d.kill(1)
+		for _, pod := range d.pods {
 			d.eventually(dnsTTL+promptStart, pod.Coordinator().Ready)
 		}
-		time.Sleep(minReady)
-		d.kill(3)
 		_, err := d.pods[0].Coordinator().Acquire(t.Context(), "key", coordinator.WithWaitTimeout(maxOutage))
 		require.NoError(t, err)
 		t.Logf("locked after %v", time.Since(undone))

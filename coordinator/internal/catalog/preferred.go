@@ -1,0 +1,44 @@
+package catalog
+
+import (
+	"strconv"
+	"strings"
+)
+
+// This file keeps the votes on the pods that a StatefulSet keeps longest. A StatefulSet numbers its
+// pods from 0, and both restarts and removes them from the highest number down. If all pods were
+// equally good members:
+//
+//  1. Pods 0 to 2 vote, and pods 3 to 5 are spares. In a rollout, each member hands over to a spare.
+//  2. The StatefulSet is scaled to zero for the night, and to three in the morning.
+//  3. The data is on the volumes of pods 3 to 5, so there is no quorum.
+//
+// Choosing the successor with the lowest number would not help. Zones come first, and on three
+// machines the only spare in the zone of pod 0 is pod 3. So the first Size pods are preferred:
+//
+//   - They are chosen before other spares that are as good; see addCandidate.
+//   - They keep their votes through a restart; see keepsVote.
+//   - They get their votes back after a repair; see improveMembers.
+//
+// A bad release then also reaches the voters last.
+
+// isPreferred reports whether m seems to be among the first Size pods of a StatefulSet: its storage
+// is persistent, and its name ends with a hyphen and a number below Size.
+func (c *Catalog) isPreferred(m Member) bool {
+	hyphen := strings.LastIndexByte(m.Name, '-')
+	if m.Ephemeral || hyphen < 0 {
+		return false
+	}
+	ordinal, err := strconv.Atoi(m.Name[hyphen+1:])
+	return err == nil && ordinal < c.Size
+}
+
+// keepsVote reports whether m, which is stopping, exits without a handover even if there is a spare.
+// If it does not return, it is exchanged like any member that is unreachable.
+//
+// Only one voter of a group may do so. Two pods that are evicted together would otherwise take the
+// quorum with them. So would two machines that merely have such names, and are stopped for good.
+func (c *Catalog) keepsVote(m Member, reports Reports) bool {
+	_, found := c.findUnreliablePeer(m.ID, reports)
+	return c.isPreferred(m) && m.isCandidate() && !m.Unwanted && !found
+}
