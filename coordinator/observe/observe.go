@@ -19,6 +19,7 @@
 package observe
 
 import (
+	"context"
 	"io"
 	"log/slog"
 	"net/http"
@@ -46,6 +47,17 @@ type Options struct {
 	// Logs configures the log of lock events.
 	Logs logs.Options
 
+	// Ready is the application's own condition of readiness. If it is not nil, /readyz calls it on
+	// each request for which [coordinator.Coordinator.Ready] succeeds, and fails with its error.
+	// It runs on the request's goroutine and with the request's context, possibly concurrently.
+	// Anyone who can reach the handler sees the error's text. Ready has no effect on locks or on
+	// /livez.
+	//
+	// Use it to stop the rollout of a release that cannot work, such as one with a wrong database
+	// password. It should normally keep succeeding once it has succeeded. Otherwise an outage of
+	// the database makes all pods unready at once.
+	Ready func(context.Context) error
+
 	// Registry is the application's own Prometheus registry, such as
 	// [prometheus.DefaultRegisterer]. Install adds Palisade's metrics to it, and /metrics serves
 	// it. If Registry is nil or is not a [prometheus.Gatherer], /metrics serves Palisade's metrics
@@ -60,7 +72,7 @@ type Options struct {
 // A Handler serves the HTTP endpoints of one member or client:
 //
 //	/livez       200 or 503; see [coordinator.Coordinator.Live]
-//	/readyz      200 or 503; see [coordinator.Coordinator.Ready]
+//	/readyz      200 or 503; see [coordinator.Coordinator.Ready] and [Options.Ready]
 //	/metrics     Prometheus metrics
 //	/dashboard/  the dashboard, to which / redirects
 //
@@ -73,6 +85,7 @@ type Handler struct {
 	metrics     *metrics.Metrics
 	exporter    http.Handler
 	dashboard   http.Handler
+	ready       func(context.Context) error             // Options.Ready
 	coordinator atomic.Pointer[coordinator.Coordinator] // nil until Open or Connect succeeds
 }
 
@@ -92,6 +105,7 @@ func Install(observers *[]coordinator.Observer, o Options) *Handler {
 		metrics:   m,
 		exporter:  promhttp.HandlerFor(register(m, o.Registry), promhttp.HandlerOpts{}),
 		dashboard: http.StripPrefix(dashboardPath, d),
+		ready:     o.Ready,
 	}
 	if observers == nil {
 		slog.Error("observe.Install got a nil pointer, so its handler will never be ready; pass &cfg.Observers")
@@ -143,7 +157,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case path == "/readyz" && c == nil:
 		http.Error(w, "starting: Open or Connect has not returned yet", http.StatusServiceUnavailable)
 	case path == "/readyz":
-		serveProbe(w, r, c.Ready)
+		serveProbe(w, r, func() error { return h.checkReady(r.Context(), c) })
 	case path == "/metrics":
 		h.exporter.ServeHTTP(w, r)
 	case strings.HasPrefix(path, dashboardPath+"/"):
@@ -155,6 +169,15 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 		http.Error(w, "not found; try /livez, /readyz, /metrics or /dashboard/", http.StatusNotFound)
 	}
+}
+
+// checkReady implements /readyz. Palisade's error comes first, because an application that waits
+// for a lock cannot say why it gets none.
+func (h *Handler) checkReady(ctx context.Context, c *coordinator.Coordinator) error {
+	if err := c.Ready(); err != nil || h.ready == nil {
+		return err
+	}
+	return h.ready(ctx)
 }
 
 // serveProbe responds to GET and HEAD with 200 if check returns nil, and otherwise with 503 and the

@@ -1,6 +1,7 @@
 package observe_test
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"net/http"
@@ -110,6 +111,23 @@ func TestInstall_MemberProbes(t *testing.T) {
 		awaitReady()
 		require.Contains(t, body(h, "/metrics"), "\npalisade_up 1\n")
 		require.Equal(t, []probes{notReady, notReady}, opening)
+	})
+}
+
+func TestInstall_ApplicationReadiness(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cause := errors.New("wrong password")
+		var observers []coordinator.Observer
+		h := observe.Install(&observers, observe.Options{Ready: func(context.Context) error { return cause }})
+		cluster := newMember(t, observers)
+		cluster.WaitFor(t, func() bool { return cluster.Node(1).Coordinator().Ready() == nil })
+		require.Equal(t, notReady, probe(h))
+		require.Equal(t, "wrong password\n", body(h, "/readyz"))
+
+		cause = nil
+		require.Equal(t, ready, probe(h))
+		cluster.Node(1).Close()
+		require.Equal(t, notReady, probe(h), "both conditions must hold")
 	})
 }
 

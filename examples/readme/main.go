@@ -4,10 +4,12 @@ package main
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"log"
 	"net/http"
 	"os"
 	"os/signal"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -28,7 +30,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err) // lists every invalid variable
 	}
-	handler := observe.Install(&cfg.Observers, observe.Options{}) // probes, metrics and the dashboard
+	handler := observe.Install(&cfg.Observers, observe.Options{Ready: ready}) // probes, metrics, dashboard
 	go func() { log.Fatal(http.ListenAndServe(":8080", handler)) }()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -46,6 +48,17 @@ func main() {
 	}
 }
 
+var hasTables atomic.Bool
+
+// ready stops the rollout of a release that cannot use the database. A later outage of the database
+// does not make it fail.
+func ready(context.Context) error {
+	if !hasTables.Load() {
+		return errors.New("waiting for the database; see the log")
+	}
+	return nil
+}
+
 // work adds an entry every second, until that fails or ctx is done.
 func work(ctx context.Context, c *coordinator.Coordinator, db *sql.DB) error {
 	if err := sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL); err != nil {
@@ -54,6 +67,7 @@ func work(ctx context.Context, c *coordinator.Coordinator, db *sql.DB) error {
 	if _, err := db.ExecContext(ctx, `CREATE TABLE IF NOT EXISTS entries (number bigint PRIMARY KEY)`); err != nil {
 		return err
 	}
+	hasTables.Store(true)
 	for {
 		err := c.Do(ctx, "entries", func(ctx context.Context, lease *coordinator.Lease) error {
 			tx, err := db.BeginTx(ctx, nil) // ctx is canceled if the lease is lost

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/net/http"
 )
 
 func TestMain(m *testing.M) {
@@ -78,11 +79,25 @@ func TestGettingStarted_WritesAndStops(t *testing.T) {
 	awaitLog := func(text string) {
 		require.EventuallyWithT(t, func(t *assert.CollectT) { assert.Contains(t, out.String(), text) }, time.Minute, 50*time.Millisecond)
 	}
+	readiness := func() int {
+		response, err := http.Get("http://localhost:8080/readyz")
+		require.NoError(t, err)
+		defer response.Body.Close()
+		return response.StatusCode
+	}
 
-	awaitLog("work stopped") // the schema is missing, which must not end the process
+	// The schema is missing, which must stop a rollout, but must not end the process.
+	testutil.Poll(t, "two failures", func() bool { return strings.Count(out.String(), "work stopped") >= 2 })
+	require.Equal(t, http.StatusServiceUnavailable, readiness())
 	_, err = db.Exec("CREATE SCHEMA " + schema)
 	require.NoError(t, err)
 	awaitLog("added an entry")
+	testutil.Poll(t, "readiness", func() bool { return readiness() == http.StatusOK })
+
+	_, err = db.Exec("ALTER TABLE " + schema + ".entries RENAME number TO other")
+	require.NoError(t, err)
+	awaitLog(`column "number" does not exist`)
+	require.Equal(t, http.StatusOK, readiness(), "after a later failure")
 	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
 	require.NoError(t, cmd.Wait(), out.String())
 

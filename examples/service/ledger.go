@@ -2,8 +2,10 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -29,6 +31,22 @@ type ledger struct {
 	writer string // identifies this process
 	pool   *pgxpool.Pool
 	schema string // SQL to run before the first write; empty once it has run
+
+	reached atomic.Bool // the database has answered at least once
+}
+
+// ready stops the rollout of a release that cannot reach the database, such as one with a wrong
+// password. A later outage of the database does not make it fail.
+func (l *ledger) ready(ctx context.Context) error {
+	if l.reached.Load() {
+		return nil
+	}
+	if err := l.pool.Ping(ctx); err != nil {
+		slog.Error("cannot reach the database", "err", err)
+		return errors.New("waiting for the database; see the log")
+	}
+	l.reached.Store(true)
+	return nil
 }
 
 // A fenceFunc fails if a later leader has written. Otherwise it excludes other writers until tx

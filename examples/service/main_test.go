@@ -88,13 +88,15 @@ func TestService(t *testing.T) {
 	members[0].awaitPage("/livez", http.StatusOK, "ok")
 	members[0].awaitPage("/metrics", http.StatusOK, "\npalisade_available 0\n")
 
-	t.Log("All processes become ready, and a member writes.")
+	t.Log("All processes become available, and a member writes.")
 	members[1].start()
 	members[2].start()
 	testutil.Poll(t, "the first row", func() bool { return db.lastRow().token != 0 })
 	client.start()
-	for _, p := range append(slices.Clone(members), client) {
+	for _, p := range members { // the client's probe would connect to the proxy
 		p.awaitPage("/readyz", http.StatusOK, "ok")
+	}
+	for _, p := range append(slices.Clone(members), client) {
 		p.awaitPage("/metrics", http.StatusOK, "\npalisade_available 1\n")
 		p.awaitPage("/dashboard/find?prefix=service", http.StatusOK, "service/leader")
 	}

@@ -24,7 +24,7 @@ var fenceSchema = sqlfence.Schema(sqlfence.PostgreSQL)
 // fails.
 func coordinate(ctx context.Context, mux *http.ServeMux, l *ledger) error {
 	var observers []coordinator.Observer
-	handler := observe.Install(&observers, observe.Options{})
+	handler := observe.Install(&observers, observe.Options{Ready: l.ready})
 	mux.Handle("/", handler) // /livez, /readyz, /metrics and /dashboard/
 
 	c, err := member.OpenOrConnect(ctx, observers...)

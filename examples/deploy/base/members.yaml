@@ -89,7 +89,7 @@ spec:
             timeoutSeconds: 5
           # Passes for good once the pod is a spare or has caught up as a member. It also passes if
           # the other pods are down, so that a fix can roll out, but not if this pod's own seeds or
-          # certificate are wrong. Do not use it as a startup probe.
+          # certificate are wrong. Your program can add a condition, with observe.Options.Ready.
           readinessProbe:
             httpGet:
               path: /readyz

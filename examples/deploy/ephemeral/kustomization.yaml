@@ -19,6 +19,11 @@ patches:
                 env:
                   - name: PALISADE_STORAGE
                     value: ephemeral
+                  # Well below minReadySeconds. Suppose that the program exits ten seconds after
+                  # SIGTERM, without a handover. The next pod is ready by then, so the rollout does
+                  # not wait for the repair, and members exit minReadySeconds apart.
+                  - name: PALISADE_REPLACE_AFTER
+                    value: 10s
             volumes:
               - name: data
                 emptyDir: {}
@@ -37,16 +42,13 @@ patches:
       - {op: remove, path: /spec/serviceName}
       - {op: remove, path: /spec/podManagementPolicy}
       - {op: remove, path: /spec/volumeClaimTemplates}
-      # Start all new pods at once. Suppose that a release crashes everywhere, and is undone. The
-      # recovery cannot begin while a crashing pod is listed in the seeds, and Kubernetes deletes
-      # one only for each new pod that has been ready for minReadySeconds. With the default surge,
-      # the outage would include that wait three times.
-      #
-      # Stop no old pod before then, or its vote could go to a release that dies early.
+      # Replace one pod at a time. If two members stopped together, and the program exited without a
+      # handover, most of the data would be gone. Stop no old pod before its successor has been
+      # ready for minReadySeconds, or its vote could go to a release that dies early.
       - op: add
         path: /spec/strategy
         value:
-          rollingUpdate: {maxSurge: 100%, maxUnavailable: 0}
+          rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
       # Spread each release by itself. Otherwise the old pods would count, and two new ones could be
       # left on one node when the old ones have stopped.
       - op: add
