@@ -3,6 +3,7 @@
 package deploytest
 
 import (
+	"context"
 	"crypto/rand"
 	"encoding/json"
 	"flag"
@@ -65,6 +66,10 @@ const (
 	withEndlessJob = `  - target: {name: ledger, kind: Deployment}
     patch: '[{"op": "add", "path": "/spec/template/spec/containers/0/command", "value": ["load", "-member"]}]'
 `
+	// withoutHandover continues testPatches. Its shell exits at SIGTERM, which kills the service.
+	withoutHandover = `  - target: {name: ledger, kind: Deployment}
+    patch: '[{"op": "add", "path": "/spec/template/spec/containers/0/command", "value": ["sh", "-c", "trap exit TERM; service & wait"]}]'
+`
 	// withoutPalisade continues testPatches. Its pods are in the Service, but do not listen.
 	withoutPalisade = `  - target: {name: ledger, kind: Deployment}
     patch: |
@@ -79,13 +84,16 @@ const (
 type storage struct {
 	name     string
 	workload string
-	overlay  string // the line of the overlay that selects it
+	overlay  string        // the line of the overlay that selects it
+	maxUndo  time.Duration // replaces maxOutage for the undo of a release
 }
 
 var (
-	volumes   = storage{name: "Volumes", workload: "statefulset/ledger"}
-	ephemeral = storage{name: "Ephemeral", workload: "deployment/ledger", overlay: "components: [ephemeral]\n"}
+	volumes   = storage{name: "Volumes", workload: "statefulset/ledger", maxUndo: time.Minute}
+	ephemeral = storage{name: "Ephemeral", workload: "deployment/ledger", overlay: "components: [ephemeral]\n", maxUndo: 3 * time.Minute}
 )
+
+var certRequest = certs.Request{Cluster: "ledger", Member: true, Admins: []string{"operator"}}
 
 func requireContainers(t *testing.T) {
 	if !*containers {
@@ -156,6 +164,8 @@ func TestContainers_Kubernetes(t *testing.T) {
 	add("EarlyCrash", testEarlyCrash, volumes, ephemeral)
 	add("LateCrash", testLateCrash, volumes, ephemeral)
 	add("MisspelledSeed", testMisspelledSeed, volumes, ephemeral)
+	add("Secrets", testSecrets, volumes)
+	add("NoHandover", testNoHandover, ephemeral)
 	add("AllDeleted", testAllDeleted, volumes, ephemeral)
 	add("Scaling", testScaling, ephemeral)
 	add("AddsPalisade", testAddsPalisade, ephemeral)
@@ -227,7 +237,8 @@ func testLateCrash(n *namespace) {
 			n.crash(pod, `[ "$RELEASE" != bad ] || exit 2`) // a volume keeps the script after the undo
 		}
 		time.Sleep(time.Minute)
-		n.requireWritesAfter("the undo", n.undo)
+		outage := n.requireWritesAfter("the undo", n.undo)
+		assert.LessOrEqual(n.t, outage, n.storage.maxUndo)
 	}, allowOutage)
 }
 
@@ -243,6 +254,40 @@ func testMisspelledSeed(n *namespace) {
 		assert.Regexp(n.t, "WARN.*legder", n.kubectl("logs", "--selector=release=bad", "--tail=-1"))
 		n.undo()
 	})
+}
+
+func testSecrets(n *namespace) {
+	otherDir := n.t.TempDir()
+	_, err := certs.Ensure(otherDir, certRequest)
+	require.NoError(n.t, err)
+	n.install()
+	for file, wrong := range map[string]string{
+		"ca.pem":       readFile(n.t, otherDir+"/ca.pem"),
+		"database-url": n.databaseURL + " password=wrong",
+	} {
+		n.underLoad("wrong "+file, func() {
+			path := n.dir + "/secrets/" + file
+			right := readFile(n.t, path)
+			writeFile(n.t, path, wrong)
+			n.beginApply("")
+			time.Sleep(*undoAfter)
+			assert.Equal(n.t, "1", n.kubectl("get", n.storage.workload, "-o", "jsonpath={.status.updatedReplicas}"))
+			writeFile(n.t, path, right)
+			n.apply("")
+		})
+	}
+	n.underLoad("renewal", func() {
+		renewal := certRequest
+		renewal.Reissue = true
+		_, err := certs.Ensure(n.dir+"/secrets", renewal)
+		require.NoError(n.t, err)
+		n.apply("")
+	})
+}
+
+func testNoHandover(n *namespace) {
+	n.apply(withoutHandover)
+	n.underLoad("the program exits at SIGTERM", n.restart)
 }
 
 func testAllDeleted(n *namespace) {
@@ -324,7 +369,7 @@ func newNamespace(t *testing.T, image string, s storage) *namespace {
 
 	n.dir = t.TempDir()
 	require.NoError(t, os.CopyFS(n.dir, os.DirFS(deployDir)))
-	_, err := certs.Ensure(n.dir+"/secrets", certs.Request{Cluster: "ledger", Member: true, Admins: []string{"operator"}})
+	_, err := certs.Ensure(n.dir+"/secrets", certRequest)
 	require.NoError(t, err)
 
 	password := rand.Text()
@@ -363,9 +408,15 @@ func (n *namespace) query(sql string) *exec.Cmd {
 	return n.command("exec", "postgres", "--", "psql", "-U", "ledger", "-Atc", sql)
 }
 
-// apply applies the overlay, followed by testPatches and extra, and waits for the rollout. It omits
-// the Namespace, whose policy would reject the database's pod.
+// apply calls beginApply, and waits for the rollout.
 func (n *namespace) apply(extra string) {
+	n.beginApply(extra)
+	n.waitForRollout()
+}
+
+// beginApply applies the overlay, followed by testPatches and extra. It omits the Namespace, whose
+// policy would reject the database's pod.
+func (n *namespace) beginApply(extra string) {
 	writeFile(n.t, n.dir+"/kustomization.yaml", readFile(n.t, deployDir+"/kustomization.yaml")+n.storage.overlay+testPatches+extra)
 	objects := parseManifests(n.t, run(n.t, exec.Command("kubectl", "kustomize", n.dir)))
 	var text strings.Builder
@@ -380,7 +431,6 @@ func (n *namespace) apply(extra string) {
 	cmd := n.command("apply", "-f", "-")
 	cmd.Stdin = strings.NewReader(replacer.Replace(text.String()))
 	run(n.t, cmd)
-	n.waitForRollout()
 }
 
 // install applies the manifests, and waits until the service works.
@@ -429,8 +479,12 @@ func (n *namespace) restart() {
 	n.waitForRollout()
 }
 
+// undo follows "Undoing a release" in docs/runbooks.md.
 func (n *namespace) undo() {
 	n.kubectl("rollout", "undo", n.storage.workload)
+	ctx, cancel := context.WithTimeout(n.t.Context(), waitTimeout)
+	defer cancel()
+	run(n.t, exec.CommandContext(ctx, "sh", n.dir+"/delete-crashing-pods.sh", n.storage.workload, n.name))
 	n.waitForRollout()
 }
 
@@ -482,9 +536,9 @@ func (n *namespace) queryNumber(sql string) float64 {
 	return number
 }
 
-// requireWritesAfter calls action and waits until the service is healthy. It fails if the last
-// outage ended more than maxOutage after the call began.
-func (n *namespace) requireWritesAfter(name string, action func()) {
+// requireWritesAfter calls action and waits until the service is healthy. It returns the time from
+// the start of the call to the end of the last outage, and fails if that exceeds maxOutage.
+func (n *namespace) requireWritesAfter(name string, action func()) time.Duration {
 	// The leader writes every second. An outage ends with a write that has no other in the five
 	// seconds before it.
 	const lastOutageEnd = `SELECT extract(epoch FROM max(written_at))
@@ -496,6 +550,7 @@ func (n *namespace) requireWritesAfter(name string, action func()) {
 	seconds := max(0, n.queryNumber(lastOutageEnd)-began)
 	n.logf("the leader wrote %.0f s after %s", seconds, name)
 	assert.LessOrEqual(n.t, seconds, maxOutage.Seconds(), name)
+	return time.Duration(seconds * float64(time.Second))
 }
 
 // underLoad calls change while the load program runs with flags, and returns the longest time

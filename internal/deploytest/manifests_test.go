@@ -154,3 +154,22 @@ func TestManifests_ReferencesResolve(t *testing.T) {
 	}
 	require.Equal(t, "8080", scrapers.text("ports.0.port"))
 }
+
+// A Secret with a fixed name would change under the old pods, where no undo can repair it.
+func TestManifests_SecretNamesFollowContents(t *testing.T) {
+	overlay := parseManifests(t, readFile(t, deployDir+"/kustomization.yaml"))["Kustomization"][0]
+	require.Empty(t, overlay.text("generatorOptions.disableNameSuffixHash"))
+	secrets := overlay.list("secretGenerator")
+	require.NotEmpty(t, secrets)
+	for _, secret := range secrets {
+		require.Empty(t, secret.text("options.disableNameSuffixHash"), secret.text("name"))
+	}
+}
+
+// A percentage would stop several members together, at least in a large Deployment.
+func TestManifests_EphemeralRolloutReplacesOnePod(t *testing.T) {
+	component := parseManifests(t, readFile(t, deployDir+"/ephemeral/kustomization.yaml"))["Component"][0]
+	patch := parseManifests(t, "operations:\n"+component.text("patches.1.patch"))[""][0]
+	strategy := find(t, patch.list("operations"), "path", "/spec/strategy")
+	require.Equal(t, map[string]string{"maxSurge": "1", "maxUnavailable": "0"}, strategy.stringMap("value.rollingUpdate"))
+}

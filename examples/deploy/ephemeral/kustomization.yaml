@@ -19,9 +19,9 @@ patches:
                 env:
                   - name: PALISADE_STORAGE
                     value: ephemeral
-                  # Well below minReadySeconds. Suppose that the program exits ten seconds after
-                  # SIGTERM, without a handover. The next pod is ready by then, so the rollout does
-                  # not wait for the repair, and members exit minReadySeconds apart.
+                  # Well below minReadySeconds. Suppose that a member exits ten seconds after
+                  # SIGTERM, without a handover. The next pod is ready by then, so the rollout stops
+                  # a second member 20 seconds later, whether or not the first has been replaced.
                   - name: PALISADE_REPLACE_AFTER
                     value: 10s
             volumes:

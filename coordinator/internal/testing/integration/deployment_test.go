@@ -248,6 +248,28 @@ func TestDeployment_KeepsLeases(t *testing.T) {
 	}
 }
 
+// The rollout follows the settings of examples/deploy/ephemeral.
+func TestDeployment_ProgramExitsWithoutHandover(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const lateExit = 10 * time.Second
+		replaceSoon := func(cfg *member.Config) { cfg.ReplaceAfter = 10 * time.Second }
+		d := newDeployment(t)
+		d.create(3, replaceSoon)
+		d.requireSettled(3, gracePeriod)
+		requireUndisturbed(t, d.connect(), func() {
+			// The second new pod becomes ready between the first member's signal and its exit.
+			d.create(2, replaceSoon)
+			time.Sleep(lateExit)
+			d.kill(1)
+			time.Sleep(minReady - lateExit)
+			d.kill(1)
+		})
+		d.requireSettled(3, gracePeriod)
+	})
+}
+
 // Six pods of a StatefulSet have a rollout, and are then scaled to zero and to three.
 func TestDeployment_FirstPodsKeepQuorum(t *testing.T) {
 	testutil.Integration(t)
