@@ -278,7 +278,7 @@ func (c *Coordinator) unavailable(cause error) error {
 	err := fmt.Errorf("%w: %w", ErrUnavailable, cause)
 	health := c.health()
 	explained := health.Admitted && errors.Is(cause, errNoQuorum) // the member has counted its voters
-	if health.Outage != "" && !explained {
+	if !health.Outage.IsZero() && !explained {
 		err = fmt.Errorf("%w; %s", err, health.Outage)
 	}
 	if health.MemberErr != nil {
@@ -289,7 +289,7 @@ func (c *Coordinator) unavailable(cause error) error {
 	}
 	err = appendPeerErrors(err, health.PeersToReport())
 	full := slices.ContainsFunc(health.Peers, func(p protocol.Peer) bool { return errors.Is(p.Err, protocol.ErrOverQuota) })
-	if c.host == nil && !c.view().router.Connected() && !full && health.Outage == "" && !errors.Is(err, ErrPeerRejected) {
+	if c.host == nil && !c.view().router.Connected() && !full && health.Outage.IsZero() && !errors.Is(err, ErrPeerRejected) {
 		err = fmt.Errorf("%w; %w", err, protocol.ErrNoMemberReached)
 	}
 	return err

@@ -147,12 +147,12 @@ func (c *Coordinator) watchStartup() {
 			continue
 		}
 
-		peers := c.peerProblems(health.PeersToReport(), errors.Is(err, errNotConnected) && health.Outage == "")
+		peers := c.peerProblems(health.PeersToReport(), errors.Is(err, errNotConnected) && health.Outage.IsZero())
 		localErr := cmp.Or(health.StorageErr, health.MemberErr)
 		if localErr == nil && len(peers) == 0 && waited < electionGrace {
 			continue
 		}
-		if health.Outage != "" {
+		if !health.Outage.IsZero() {
 			localErr = protocol.OutageError(health.Outage)
 		}
 		attrs := []any{"waited", waited, "cause", cmp.Or(localErr, err).Error()}

@@ -15,6 +15,19 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
+// An Outage explains why a cluster grants no locks. The wording of its texts may change.
+type Outage struct {
+	Problem  string // what the cluster has lost, and which addresses do not answer
+	Effect   string // when locks return
+	NextStep string // what to do
+}
+
+// IsZero reports whether o describes no outage.
+func (o Outage) IsZero() bool { return o == Outage{} }
+
+// String returns o as one line, or "" if o is zero.
+func (o Outage) String() string { return catalog.Diagnosis(o).String() }
+
 // Status is a process's local view of itself, the members and the groups. In JSON, each error
 // is encoded as its message. To count its own acquires and losses, use an [Observer].
 type Status struct {
@@ -32,9 +45,9 @@ type Status struct {
 	Err error
 
 	// Outage says what the cluster has lost, which addresses do not answer, and when locks return.
-	// It is empty unless a group lacks a majority of its data. A client learns of it only while it
+	// It is zero unless a group lacks a majority of its data. A client learns of it only while it
 	// reaches no member; otherwise see admin.Cluster.Outage.
-	Outage string
+	Outage Outage `json:",omitzero"`
 
 	// TLSExpiry says when this process's certificate and trusted CAs expire. It reflects a
 	// rotation within a minute, and is zero without TLS.
@@ -190,7 +203,7 @@ func (c *Coordinator) Status() Status {
 		NodeID:            NodeID(c.process.Node),
 		Client:            c.process.Client,
 		Instance:          c.process.Instance,
-		Outage:            health.Outage,
+		Outage:            Outage(health.Outage),
 		Batches:           c.counters.batches.Load(),
 		Requeues:          c.counters.requeues.Load(),
 		MemberSwitches:    v.switches(),
@@ -252,7 +265,7 @@ func (c *Coordinator) health() protocol.Health {
 	for i, p := range health.Peers {
 		var outage protocol.OutageError
 		if errors.As(p.Err, &outage) && !connected {
-			health.Outage = string(outage)
+			health.Outage = catalog.Diagnosis(outage)
 		}
 		var rejected *netstream.RejectedError
 		if errors.As(p.Err, &rejected) {

@@ -46,8 +46,8 @@ type Cluster struct {
 	// Stale reports that a quorum has not confirmed this information.
 	Stale bool
 	// Outage says what the cluster has lost, which addresses do not answer, and when locks return.
-	// It is empty unless the member finds that a group lacks a majority of its data.
-	Outage string
+	// It is zero unless the member finds that a group lacks a majority of its data.
+	Outage coordinator.Outage
 
 	// Generation starts at 0 and rises with each recovery.
 	Generation uint64
@@ -70,10 +70,22 @@ type Cluster struct {
 
 	AutoRepair AutoRepair
 
-	// Warnings lists conditions that do not affect the cluster now, but would make a later failure
-	// worse. Each is one line of text that says what to do. The wording may change. What would
-	// block a recovery appears after two to three minutes, so that a rollout causes none.
-	Warnings []string
+	// Warnings lists conditions that need an operator, although they do not stop the locks. What
+	// would block a recovery appears after two to three minutes, so that a rollout causes none.
+	Warnings []Warning
+}
+
+// A Warning describes a condition that would make a later failure worse. A warning of the kind
+// "second_cluster" is more urgent; see [Unsafe].
+type Warning struct {
+	// Kind identifies the condition, such as "low_disk". "Warnings" in docs/runbooks.md lists the
+	// kinds. They do not change, but later versions may add others.
+	Kind string `json:"kind"`
+
+	// The wording of these texts may change.
+	Problem  string `json:"problem"`   // what is wrong
+	Effect   string `json:"effect"`    // what follows from that
+	NextStep string `json:"next_step"` // what to do
 }
 
 // Label returns the text by which people know a member or spare. That is its name, followed by "#"
@@ -225,7 +237,7 @@ func clusterInfo(name string, s catalog.Status, stale bool) Cluster {
 		ID:             coordinator.ClusterID(s.ID),
 		Version:        s.Version,
 		Stale:          stale,
-		Outage:         s.Outage,
+		Outage:         coordinator.Outage(s.Outage),
 		Generation:     s.Generation,
 		Replicas:       s.Replicas,
 		MaxTTL:         s.MaxTTL,
@@ -233,8 +245,10 @@ func clusterInfo(name string, s catalog.Status, stale bool) Cluster {
 		Size:           s.Size,
 		Members:        memberInfos(s.Members),
 		Spares:         memberInfos(s.Spares),
-		Warnings:       s.Warnings,
 		AutoRepair:     autoRepairInfo(s.AutoRepair),
+	}
+	for _, w := range s.Warnings {
+		info.Warnings = append(info.Warnings, Warning(w))
 	}
 	for i, g := range s.Groups {
 		var lags []Lag

@@ -9,7 +9,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
-// Health says whether a cluster grants locks.
+// Health says whether a cluster grants locks, and does so safely.
 type Health string
 
 // The values of Health.
@@ -18,6 +18,7 @@ const (
 	AtRisk      Health = "at risk"     // everything works, but Cluster.Warnings is not empty
 	Degraded    Health = "degraded"    // a member or a group has a problem, but every group has a quorum
 	Unavailable Health = "unavailable" // some or all groups grant no locks
+	Unsafe      Health = "unsafe"      // another cluster has the same name, so a key can have two holders
 	Unknown     Health = "unknown"     // the description is empty, as that of DescribeLocal on a client
 )
 
@@ -37,8 +38,14 @@ type Diagnosis struct {
 // view of one member, which may be cut off from a healthy cluster. A result of [Describe] is stale
 // only if group 1 has not responded, so palisadectl status counts that as Unavailable too.
 func (c Cluster) Diagnose() Diagnosis {
-	if c.Outage != "" {
-		return parseDiagnosis(Unavailable, c.Outage)
+	// A second cluster comes first, because the advice for an outage assumes that there is none.
+	for _, w := range c.Warnings {
+		if w.Kind == catalog.WarnSecondCluster {
+			return w.diagnosis(Unsafe)
+		}
+	}
+	if o := c.Outage; !o.IsZero() {
+		return Diagnosis{Health: Unavailable, Reason: o.Problem, Effect: o.Effect, NextStep: o.NextStep}
 	}
 	if len(c.Members) == 0 && len(c.Groups) == 0 && len(c.Pending) == 0 {
 		return Diagnosis{Health: Unknown, Reason: "the process does not know the members"}
@@ -73,15 +80,13 @@ func (c Cluster) Diagnose() Diagnosis {
 		}
 	}
 	if len(c.Warnings) > 0 {
-		return parseDiagnosis(AtRisk, c.Warnings[0])
+		return c.Warnings[0].diagnosis(AtRisk)
 	}
 	return Diagnosis{Health: Healthy}
 }
 
-// parseDiagnosis splits the text of an outage or a warning.
-func parseDiagnosis(health Health, text string) Diagnosis {
-	d := catalog.ParseDiagnosis(text)
-	return Diagnosis{Health: health, Reason: d.Problem, Effect: d.Effect, NextStep: d.NextStep}
+func (w Warning) diagnosis(health Health) Diagnosis {
+	return Diagnosis{Health: health, Reason: w.Problem, Effect: w.Effect, NextStep: w.NextStep}
 }
 
 // replicaProblem returns the first problem of a member or a group, or "".

@@ -4,12 +4,14 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
 )
 
 // DescribeLocal returns the zero Cluster on a client, also during an outage.
 func TestDiagnose_WithoutMembers(t *testing.T) {
 	require.Equal(t, Unknown, Cluster{}.Diagnose().Health)
-	require.Equal(t, Unavailable, Cluster{Outage: "no process has the data"}.Diagnose().Health)
+	require.Equal(t, Unavailable, Cluster{Outage: coordinator.Outage{Problem: "no process has the data"}}.Diagnose().Health)
 }
 
 func TestDiagnose_WaitOfNewCluster(t *testing.T) {

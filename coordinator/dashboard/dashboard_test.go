@@ -353,7 +353,7 @@ func TestOverview_RepairsZonesAndWarnings(t *testing.T) {
 	v := New(Options{}).view(t.Context(), time.Now(), listOptions{})
 	v.setHealth(health{status: healthyMember().status, cluster: admin.Cluster{
 		Members:  []admin.Member{{ID: 1, Zone: "east"}},
-		Warnings: []string{"too few zones"},
+		Warnings: []admin.Warning{{Kind: "shared_zone", Problem: "too few zones"}},
 		AutoRepair: admin.AutoRepair{
 			Recent: []admin.Repair{{Action: admin.RepairReplace, Node: 3, Reason: "it was empty"}},
 			Totals: map[admin.RepairAction]uint64{admin.RepairReplace: 7},

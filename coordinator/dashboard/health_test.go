@@ -63,14 +63,17 @@ func TestHealth_ShowsEachSource(t *testing.T) {
 		"not live":     func(h *health) { h.liveErr = errors.New("not live") },
 		"Last resort:": func(h *health) { h.cluster.Groups[0].Running = 1 },
 		"Effect:</strong> every group has a quorum, but": func(h *health) { h.cluster.Groups[0].Running = 2 },
-		"Next step:</strong> remedy":                     func(h *health) { h.cluster.Warnings = []string{"problem; effect: cost; next step: remedy"} },
+		"Next step:</strong> remedy":                     func(h *health) { h.cluster.Warnings = []admin.Warning{{NextStep: "remedy"}} },
+		"The cluster is unsafe": func(h *health) {
+			h.cluster.Warnings = []admin.Warning{{Kind: "second_cluster", Problem: "problem"}}
+		},
 		"The cluster is at risk": func(h *health) {
 			h.cluster.Groups[0].Leader = 1
-			h.cluster.Warnings = []string{"problem"}
+			h.cluster.Warnings = []admin.Warning{{Problem: "problem"}}
 		},
 		"data is lost": func(h *health) {
 			h.cluster = admin.Cluster{}
-			h.status.Outage = "data is lost"
+			h.status.Outage.Problem = "data is lost"
 		},
 	} {
 		h := healthyMember()

@@ -14,13 +14,11 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
 // templates defines the pages "main", "key" and "find".
 var templates = template.Must(template.New("page.html").Funcs(template.FuncMap{
-	"parts": catalog.ParseDiagnosis,
-	"text":  quoteIfNeeded, "duration": formatSeconds, "clock": formatTime, "bytes": formatBytes, "charts": charts,
+	"text": quoteIfNeeded, "duration": formatSeconds, "clock": formatTime, "bytes": formatBytes, "charts": charts,
 	"hex": func(s string) string { return hex.EncodeToString([]byte(s)) },
 	"orders": func() (names []string) {
 		for _, o := range orders {

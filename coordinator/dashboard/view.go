@@ -87,7 +87,7 @@ type membershipView struct {
 	Members    []memberView          `json:"members"`       // followed by the spares
 	Steps      int                   `json:"pending_steps"` // including those not listed
 	Pending    []stepView            `json:"pending"`       // blocked steps first
-	Warnings   []string              `json:"warnings,omitempty"`
+	Warnings   []admin.Warning       `json:"warnings,omitempty"`
 	AutoRepair autoRepairView        `json:"auto_repair"`
 }
 

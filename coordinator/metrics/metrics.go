@@ -31,6 +31,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/token"
@@ -296,7 +297,7 @@ var (
 	replaceNeeded  = desc("needs_replacement", "Whether this member's store was corrupt or rolled back, and its replacement has not begun (1 or 0).")
 	repairEnabled  = desc("auto_repair_enabled", "Whether the cluster repairs its members automatically (1 or 0).")
 	repairs        = desc("auto_repairs_total", "Automatic repairs in the whole cluster, by action.", "action")
-	warnings       = desc("cluster_warnings", "Warnings that palisadectl status shows.")
+	warnings       = desc("cluster_warnings", "Warnings that palisadectl status shows, by kind.", "kind")
 	clusterInfo    = desc("cluster_info", "Always 1. The labels identify the cluster.", "cluster_id", "generation")
 	members        = desc("members", "Members and spares of the cluster, by state.", "state")
 	pendingSteps   = desc("membership_pending_steps", "Unfinished steps of membership changes and recovery.")
@@ -407,7 +408,16 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 func collectMembership(info admin.Cluster, gauge func(*prometheus.Desc, float64, ...string)) {
 	gauge(clusterInfo, 1, info.ID.String(), strconv.FormatUint(info.Generation, 10))
 	gauge(repairEnabled, boolToFloat(!info.AutoRepair.Disabled))
-	gauge(warnings, float64(len(info.Warnings)))
+	kinds := map[string]float64{}
+	for _, kind := range catalog.WarningKinds {
+		kinds[kind] = 0
+	}
+	for _, w := range info.Warnings {
+		kinds[w.Kind]++
+	}
+	for kind, n := range kinds {
+		gauge(warnings, n, kind)
+	}
 	states := map[admin.MemberState]float64{
 		admin.MemberJoining: 0, admin.MemberActive: 0, admin.MemberDown: 0, admin.MemberReplacing: 0, admin.MemberLeaving: 0,
 	}

@@ -354,7 +354,7 @@ func TestMetrics_Membership(t *testing.T) {
 		require.NoError(t, c.Node(3).WaitVoter(ctx))
 		require.NoError(t, admin.RemoveMember(ctx, operator, 2)) // there is no spare
 		await(3, map[string]float64{
-			"auto_repair_enabled": 1, "auto_repairs_total replace": 1, "cluster_warnings": 0,
+			"auto_repair_enabled": 1, "auto_repairs_total replace": 1, "cluster_warnings second_cluster": 0,
 			"admitted": 1, "needs_replacement": 0, "group_spare_voters 1": 1, "group_has_leader 1": 1,
 			"members active": 2, "members joining": 0, "members leaving": 1, "membership_pending_steps": 1, "membership_blocked_steps": 1,
 			fmt.Sprintf("cluster_info %v 0", operator.Status().ClusterID): 1,
@@ -397,7 +397,7 @@ func TestMetrics_SpareAndHandover(t *testing.T) {
 		values = scrape(t, m)
 		require.Subset(t, values, map[string]float64{
 			"is_spare": 0, "available": 1, "members active": 3, "members spare": 1, "auto_repairs_total handover": 1,
-			"group_spare_voters 1": 1, "group_relayed 1": 0, "membership_blocked_steps": 0, "cluster_warnings": 0,
+			"group_spare_voters 1": 1, "group_relayed 1": 0, "membership_blocked_steps": 0, "cluster_warnings second_cluster": 0,
 		})
 		maps.DeleteFunc(values, func(name string, _ float64) bool { return !strings.HasPrefix(name, "peer_") })
 		require.Equal(t, map[string]float64{"peer_reachable node-1": 1, "peer_reachable node-2": 1}, values)

@@ -266,14 +266,24 @@ groups:
           summary: In {{ $labels.job }}, {{ $value }} groups will lose their quorum if another voter fails.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenosparevoters
 
+      # The warning lasts at least a minute, except in a process that joins the other cluster.
+      - alert: PalisadeSecondCluster
+        expr: max by (job) (palisade_cluster_warnings{kind="second_cluster"}) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: Another cluster has the same name as {{ $labels.job }}, so a key can have two holders.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadesecondcluster
+
       # The members take up to three minutes to warn, so this fires within five of the cause.
       - alert: PalisadeAtRisk
-        expr: max by (job) (palisade_cluster_warnings) > 0
+        expr: max by (job, kind) (palisade_cluster_warnings{kind!="second_cluster"}) > 0
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: Cluster {{ $labels.job }} has {{ $value }} warnings; palisadectl status says what its next failure would cost.
+          summary: Cluster {{ $labels.job }} has the warning {{ $labels.kind }}; palisadectl status says what its next failure would cost.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeatrisk
 
       - alert: PalisadeMembershipChangeBlocked

@@ -553,12 +553,32 @@ tests:
               summary: In w, 1 groups will lose their quorum if another voter fails.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenosparevoters
 
+  - name: PalisadeSecondCluster
+    interval: 1m
+    input_series:
+      - series: palisade_cluster_warnings{job="w", kind="low_disk", instance="a"}
+        values: 1x4 0x5
+      - series: palisade_cluster_warnings{job="w", kind="second_cluster", instance="a"}
+        values: 0x4 1x5
+    alert_rule_test:
+      - alertname: PalisadeSecondCluster
+        eval_time: 5m
+      - alertname: PalisadeAtRisk
+        eval_time: 8m
+      - alertname: PalisadeSecondCluster
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job: w, severity: critical}
+            exp_annotations:
+              summary: Another cluster has the same name as w, so a key can have two holders.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadesecondcluster
+
   - name: PalisadeAtRisk
     interval: 1m
     input_series: # the first warning passes, and only a knows of the second
-      - series: palisade_cluster_warnings{job="w", instance="a"}
+      - series: palisade_cluster_warnings{job="w", kind="low_disk", instance="a"}
         values: 1 0x8 2x10
-      - series: palisade_cluster_warnings{job="w", instance="b"}
+      - series: palisade_cluster_warnings{job="w", kind="low_disk", instance="b"}
         values: 0x20
     alert_rule_test:
       - alertname: PalisadeAtRisk
@@ -568,9 +588,9 @@ tests:
       - alertname: PalisadeAtRisk
         eval_time: 11m
         exp_alerts:
-          - exp_labels: {job: w, severity: warning}
+          - exp_labels: {job: w, kind: low_disk, severity: warning}
             exp_annotations:
-              summary: Cluster w has 2 warnings; palisadectl status says what its next failure would cost.
+              summary: Cluster w has the warning low_disk; palisadectl status says what its next failure would cost.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeatrisk
 
   - name: PalisadeMembershipChangeBlocked

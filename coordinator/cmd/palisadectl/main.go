@@ -35,6 +35,7 @@ const (
 	exitRefused     = 5
 	exitDegraded    = 6
 	exitPending     = 7
+	exitUnsafe      = 8
 
 	exitLeaseLost   = 123
 	exitNotAcquired = 124
@@ -184,6 +185,7 @@ Exit codes (run and lock acquire have their own):
   5      membership change, recovery or revocation refused, or detached lock ended
   6      cluster degraded (status)
   7      membership change committed, but not finished
+  8      another cluster has the same name (status)
   128+N  killed by signal N, as shells report it`
 	root.Example = `  export PALISADE_ENDPOINTS=10.0.0.1:7400,10.0.0.2:7400
   export PALISADE_CACERT=certs/ca.pem

@@ -424,14 +424,30 @@ func TestStatus_ShowsLag(t *testing.T) {
 }
 
 func TestStatus_ShowsWarnings(t *testing.T) {
-	info := admin.Cluster{Members: []admin.Member{{ID: 1}}, Warnings: []string{"first; effect: cost; next step: remedy", "second"}}
+	info := admin.Cluster{Members: []admin.Member{{ID: 1}}, Warnings: []admin.Warning{
+		{Kind: "low_disk", Problem: "first", Effect: "cost", NextStep: "remedy"},
+		{Kind: "starved", Problem: "second"},
+	}}
 	var out strings.Builder
 	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
 	healthRows(table{writer}, info)
 	statusTable(table{writer}, info)
 	require.NoError(t, writer.Flush())
-	require.Regexp(t, `Health: +at risk\nWarning: +first\nEffect: +cost\nNext step: +remedy\nWarning: +second\n`, out.String())
+	require.Regexp(t, `Health: +at risk\nWarning: +\[low_disk\] first\nEffect: +cost\nNext step: +remedy\nWarning: +\[starved\] second\n`, out.String())
 	require.Equal(t, info.Warnings, newClusterView(info).Warnings)
+}
+
+func TestStatus_FailsBesideSecondCluster(t *testing.T) {
+	for name, info := range map[string]admin.Cluster{
+		"working":  {Members: []admin.Member{{ID: 1}}},
+		"stale":    {Members: []admin.Member{{ID: 1}}, Stale: true},
+		"degraded": {Members: []admin.Member{{ID: 1, Problem: "unreachable"}}},
+		"starting": {Pending: []admin.PendingStep{{Action: "finish starting"}}},
+	} {
+		info.Warnings = []admin.Warning{{Kind: "low_disk"}, {Kind: "second_cluster"}}
+		require.Equal(t, "unsafe", newClusterView(info).Health, name)
+		require.Equal(t, exitUnsafe, exitCodes[diagnose(info).Health], name)
+	}
 }
 
 func TestLock_RevokeTenant(t *testing.T) {

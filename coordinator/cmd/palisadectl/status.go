@@ -12,7 +12,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
 type clusterView struct {
@@ -34,7 +33,7 @@ type clusterView struct {
 	Spares         []memberView          `json:"spares"`
 	Groups         []groupView           `json:"groups"`
 	Pending        []stepView            `json:"pending"`
-	Warnings       []string              `json:"warnings"`
+	Warnings       []admin.Warning       `json:"warnings"`
 	AutoRepair     autoRepairView        `json:"auto_repair"`
 }
 
@@ -82,7 +81,7 @@ func newClusterView(info admin.Cluster) clusterView {
 		Effect: d.Effect, NextStep: d.NextStep, LastResort: d.LastResort,
 		Version: info.Version, Replicas: info.Replicas, MaxTTL: info.MaxTTL.Seconds(), MachineVersion: info.MachineVersion,
 		Size: info.Size, Spares: []memberView{},
-		Pending: []stepView{}, Warnings: append([]string{}, info.Warnings...), AutoRepair: newAutoRepairView(info.AutoRepair),
+		Pending: []stepView{}, Warnings: append([]admin.Warning{}, info.Warnings...), AutoRepair: newAutoRepairView(info.AutoRepair),
 	}
 	for _, m := range info.Members {
 		v.Members = append(v.Members, memberView(m))
@@ -109,6 +108,7 @@ var exitCodes = map[admin.Health]int{
 	admin.AtRisk:      0,
 	admin.Degraded:    exitDegraded,
 	admin.Unavailable: exitUnavailable,
+	admin.Unsafe:      exitUnsafe,
 	admin.Unknown:     exitUnavailable,
 }
 
@@ -116,7 +116,7 @@ var exitCodes = map[admin.Health]int{
 // failed to confirm it.
 func diagnose(info admin.Cluster) admin.Diagnosis {
 	d := info.Diagnose()
-	if info.Stale && d.Health != admin.Unavailable {
+	if info.Stale && d.Health != admin.Unavailable && d.Health != admin.Unsafe {
 		return admin.Diagnosis{
 			Health:   admin.Unavailable,
 			Reason:   "group 1 did not respond",
@@ -132,13 +132,13 @@ func (c *cli) statusCommand() *cobra.Command {
 		Use:   "status",
 		Short: "Show the cluster's health, members, spares, groups and pending changes",
 		Long: `Show the cluster's ID, generation, health, members, spares, groups and pending changes.
-Without a quorum, it shows one member's view, which may be stale. Warnings do not
-change the exit code.
+Without a quorum, it shows one member's view, which may be stale.
 
 Exit codes:
   0  healthy, or at risk: everything works, but a warning says what a failure would cost
   3  unavailable: no member responds, a group has no quorum, or the cluster is starting or recovering
-  6  degraded: a member has a problem, a replica is stalled or not running, or a group has no known leader`,
+  6  degraded: a member has a problem, a replica is stalled or not running, or a group has no known leader
+  8  unsafe: another cluster has the same name, so a key can have two holders`,
 		Example: "  palisadectl status -o json | jq -r .cluster_id",
 		Args:    exactArgs(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -161,8 +161,7 @@ func (c *cli) readCluster(ctx context.Context, client *coordinator.Coordinator) 
 		return err
 	})
 	if err != nil && outage != "" {
-		d := catalog.ParseDiagnosis(outage)
-		return info, exitf(exitUnavailable, "%s\nEffect: %s\nNext step: %s", d.Problem, d.Effect, d.NextStep)
+		return info, exitf(exitUnavailable, "%s", outage)
 	}
 	if err == nil && info.Stale {
 		c.logf("palisadectl: no quorum confirmed this information; it may be stale")
@@ -170,14 +169,14 @@ func (c *cli) readCluster(ctx context.Context, client *coordinator.Coordinator) 
 	return info, err
 }
 
-// awaitOutage returns the client's Status.Outage, which is set if it reaches processes but no
+// awaitOutage describes the client's Status.Outage, which is set if it reaches processes but no
 // member. It returns "" once ctx is done.
 func awaitOutage(ctx context.Context, client *coordinator.Coordinator) string {
 	// The first answer may come from a spare that is cut off from a healthy cluster.
 	const memberDelay = 2 * time.Second
 	for start := time.Now(); pause(ctx); {
-		if outage := client.Status().Outage; outage != "" && time.Since(start) >= memberDelay {
-			return outage
+		if o := client.Status().Outage; !o.IsZero() && time.Since(start) >= memberDelay {
+			return fmt.Sprintf("%s\nEffect: %s\nNext step: %s", o.Problem, o.Effect, o.NextStep)
 		}
 	}
 	return ""
@@ -208,7 +207,7 @@ func healthRows(t table, info admin.Cluster) {
 		}
 	}
 	d := diagnose(info)
-	if d.Health == admin.AtRisk {
+	if d.Health == admin.AtRisk || d.Health == admin.Unsafe {
 		d = admin.Diagnosis{Health: d.Health} // the rest is among the warnings
 	}
 	field("Health:", strings.TrimSuffix(string(d.Health)+": "+d.Reason, ": "))
@@ -218,9 +217,8 @@ func healthRows(t table, info admin.Cluster) {
 	for _, m := range slices.Concat(info.Members, info.Spares) {
 		field("Problem:", m.Problem)
 	}
-	for _, text := range info.Warnings {
-		warning := catalog.ParseDiagnosis(text)
-		field("Warning:", warning.Problem)
+	for _, warning := range info.Warnings {
+		field("Warning:", "["+warning.Kind+"] "+warning.Problem)
 		field("Effect:", warning.Effect)
 		field("Next step:", warning.NextStep)
 	}

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -39,18 +40,28 @@ type Bootstrap struct {
 // config returns the configuration from which a cluster like that of c would start.
 func (c *Catalog) config() Bootstrap { return Bootstrap{Settings: c.Settings, Groups: len(c.Groups)} }
 
+// A difference is a setting on which two configurations disagree.
+type difference struct {
+	field, variable string // the setting's names in member.Config and in the environment
+	ours, theirs    any
+}
+
+func (b Bootstrap) differences(other Bootstrap) []difference {
+	settings := []difference{
+		{"Size", "PALISADE_SIZE", b.Size, other.Size},
+		{"Groups", "PALISADE_GROUPS", b.Groups, other.Groups},
+		{"Replicas", "PALISADE_REPLICAS", b.Replicas, other.Replicas},
+		{"MaxTTL", "PALISADE_MAX_TTL", b.MaxTTL, other.MaxTTL},
+	}
+	return slices.DeleteFunc(settings, func(d difference) bool { return d.ours == d.theirs })
+}
+
 // Diff describes how two configurations differ. It returns "" if they are equal.
 func (b Bootstrap) Diff(other Bootstrap) string {
 	var diffs []string
-	compare := func(name string, ours, theirs any) {
-		if x, y := fmt.Sprintf("%+v", ours), fmt.Sprintf("%+v", theirs); x != y {
-			diffs = append(diffs, fmt.Sprintf("%s is %s and %s", name, x, y))
-		}
+	for _, d := range b.differences(other) {
+		diffs = append(diffs, fmt.Sprintf("%s is %v and %v", d.field, d.ours, d.theirs))
 	}
-	compare("Size", b.Size, other.Size)
-	compare("Groups", b.Groups, other.Groups)
-	compare("Replicas", b.Replicas, other.Replicas)
-	compare("MaxTTL", b.MaxTTL, other.MaxTTL)
 	return strings.Join(diffs, ", ")
 }
 
@@ -158,11 +169,12 @@ func (r Round) checkBootstrap() error {
 func (r Round) checkParticipants() error {
 	processes := r.Processes()
 	if len(processes) == 0 {
-		return obstacle{problem: "every process is named as stopped", remedy: "start new ones first"}
+		return obstacle{kind: WarnTooFewProcesses, problem: "every process is named as stopped", remedy: "start new ones first"}
 	}
 	for _, a := range processes {
 		if a.Report.Failed {
 			return obstacle{
+				kind:    WarnFailedStore,
 				problem: fmt.Sprintf("%s at %s has stopped using its store", a.label(), cmp.Or(a.At, a.Report.Address)),
 				remedy:  "if this lasts, restart it, or in an outage name its address with `palisadectl recover --stopped`",
 			}
@@ -177,6 +189,7 @@ func (r Round) checkConfigs() error {
 	for _, a := range processes {
 		if diff := processes[0].Config.Diff(a.Config); diff != "" {
 			return obstacle{
+				kind:    WarnSettingsDiffer,
 				problem: fmt.Sprintf("%s and %s have different bootstrap configs: %s", processes[0].label(), a.label(), diff),
 				remedy:  "give all processes the same values",
 			}

@@ -50,6 +50,7 @@
 //	trust.go      whose catalog a node believes
 //	recovery.go   when a process retires its store, and which of two clusters yields
 //	diagnosis.go  when a working cluster warns that it could not recover
+//	warning.go    the kinds of warnings, and when a setting is not applied
 //	zones.go      when a spare takes over from a member that shares its zone
 //
 // # Invariants
@@ -467,7 +468,12 @@ type Report struct {
 	// Uptime is how long the process has run, as rounded by RoundUptime.
 	Uptime time.Duration `cbor:"32,keyasint,omitzero" json:",omitzero"`
 	// RecoveryWarnings says what would block a recovery; see RecoveryCheck. It is only for display.
-	RecoveryWarnings []string `cbor:"33,keyasint,omitzero" json:",omitzero"`
+	RecoveryWarnings []Warning `cbor:"33,keyasint,omitzero" json:",omitzero"`
+	// SecondCluster is set if the node has recently been in contact with another cluster of its
+	// name. It is only for display.
+	SecondCluster *Warning `cbor:"35,keyasint,omitzero" json:",omitzero"`
+	// Config holds the node's own settings for a new cluster. It is only for display.
+	Config Bootstrap `cbor:"36,keyasint,omitzero" json:",omitzero"`
 	// Undialable is set by the receiver of a spare's report if it cannot reach the spare at
 	// Address.
 	Undialable bool `cbor:"30,keyasint,omitzero" json:",omitzero"`

@@ -3,47 +3,37 @@ package catalog
 import (
 	"errors"
 	"slices"
-	"strings"
 	"time"
 )
 
 // This file tells an operator what stands in the way of a recovery, before the cluster needs one.
 
-// A Diagnosis describes an outage or a warning to an operator. Errors and messages carry it as one
-// line of text, which displays split with ParseDiagnosis.
+// A Diagnosis describes an outage to an operator. The zero value means that there is none.
 type Diagnosis struct {
-	Problem  string // what is wrong
-	Effect   string // what follows from that
-	NextStep string // what to do
+	Problem  string `cbor:"1,keyasint,omitzero"` // what is wrong
+	Effect   string `cbor:"2,keyasint,omitzero"` // what follows from that
+	NextStep string `cbor:"3,keyasint,omitzero"` // what to do
 }
 
-// These labels separate the parts of a Diagnosis in its text.
-const (
-	effectLabel   = "; effect: "
-	nextStepLabel = "; next step: "
-)
+// IsZero reports whether d describes no outage.
+func (d Diagnosis) IsZero() bool { return d == Diagnosis{} }
 
+// String returns d as one line, or "" if d is zero.
 func (d Diagnosis) String() string {
-	return d.Problem + effectLabel + d.Effect + nextStepLabel + d.NextStep
-}
-
-// ParseDiagnosis reverses Diagnosis.String. Any other text becomes the Problem.
-func ParseDiagnosis(text string) (d Diagnosis) {
-	text, d.NextStep, _ = strings.Cut(text, nextStepLabel)
-	d.Problem, d.Effect, _ = strings.Cut(text, effectLabel)
-	return d
-}
-
-// LogAttrs returns the parts that d has, as the attributes of a log record.
-func (d Diagnosis) LogAttrs() []any {
-	if d.Effect == "" {
-		return []any{"cause", d.Problem}
+	if d.IsZero() {
+		return ""
 	}
+	return d.Problem + "; effect: " + d.Effect + "; next step: " + d.NextStep
+}
+
+// LogAttrs returns d as the attributes of a log record.
+func (d Diagnosis) LogAttrs() []any {
 	return []any{"cause", d.Problem, "effect", d.Effect, "next_step", d.NextStep}
 }
 
 // An obstacle is a reason why the processes in a round cannot form a new cluster.
 type obstacle struct {
+	kind            string // of the resulting Warning
 	problem, remedy string
 	// subject tells obstacles apart whose problems read the same; see RecoveryCheck.
 	subject string
@@ -63,9 +53,10 @@ func (r Round) obstacle(silent []string) (o obstacle, found bool) {
 		found = errors.As(r.checkParticipants(), &o)
 		return o, found
 	}
-	o = obstacle{problem: r.describeSilent(silent), remedy: SilentRemedy}
+	o = obstacle{kind: WarnSilentAddress, problem: r.describeSilent(silent), remedy: SilentRemedy}
 	unresolved := r.listed().Unresolved
 	if slices.ContainsFunc(silent, func(seed string) bool { return slices.Contains(unresolved, seed) }) {
+		o.kind = WarnUnresolvedSeed
 		o.remedy = "correct Seeds or the DNS records, so that every process can resolve all of its seeds"
 	}
 	return o, true
@@ -99,7 +90,7 @@ func (c *Catalog) ChecksRecovery(node NodeID, reports Reports) bool {
 }
 
 // Observe takes the next round, and returns the value for Report.RecoveryWarnings.
-func (k *RecoveryCheck) Observe(r Round) (warnings []string) {
+func (k *RecoveryCheck) Observe(r Round) (warnings []Warning) {
 	previous := k.rounds
 	k.rounds = map[obstacle]int{}
 	lasts := func(o obstacle) bool {
@@ -120,27 +111,29 @@ func (k *RecoveryCheck) Observe(r Round) (warnings []string) {
 		}
 	}
 	if o, found := r.obstacle(silent); found && (len(silent) > 0 || lasts(o)) {
-		warnings = append(warnings, Diagnosis{
+		warnings = append(warnings, Warning{
+			Kind:     o.kind,
 			Problem:  o.problem,
 			Effect:   "if the cluster loses a majority of its data, this blocks the recovery, and locks stop until someone acts",
 			NextStep: o.remedy,
-		}.String())
+		})
 	}
 
 	for _, a := range r.unlisted() {
 		if lasts(obstacle{subject: string(a.Report.Store)}) {
-			warnings = append(warnings, Diagnosis{
+			warnings = append(warnings, Warning{
+				Kind:     WarnUnlistedProcess,
 				Problem:  "the seeds do not list " + a.label(),
 				Effect:   "during a partition, the listed processes can start a second cluster, and a key can have two holders",
 				NextStep: "make the seeds list every process (in Kubernetes, check the pod's labels and publishNotReadyAddresses)",
-			}.String())
+			})
 		}
 	}
 
 	// If all storage is persistent, the operator has chosen to recover by command.
 	expectsAutomatic := r.any(func(a Answer) bool { return a.Report.Ephemeral })
 	if reason := r.manualReason(); expectsAutomatic && reason != "" && lasts(obstacle{subject: reason}) {
-		warnings = append(warnings, describeManual(reason).String())
+		warnings = append(warnings, describeManual(reason))
 	}
 	return warnings
 }
@@ -159,26 +152,27 @@ func (r Round) unlisted() []Answer {
 }
 
 // describeManual describes a result of Round.manualReason in a cluster with ephemeral storage.
-func describeManual(reason string) Diagnosis {
-	d := Diagnosis{
+func describeManual(reason string) Warning {
+	w := Warning{
+		Kind:    WarnManualRecovery,
 		Problem: reason,
 		Effect:  "if the cluster loses a majority of its data, locks stop until someone runs `palisadectl recover`",
 	}
 	switch reason {
 	case reasonPersistent:
-		d.Problem = "some processes have ephemeral storage, and others persistent"
-		d.NextStep = "give all processes the same kind of storage"
+		w.Problem = "some processes have ephemeral storage, and others persistent"
+		w.NextStep = "give all processes the same kind of storage"
 	case reasonRepairOff:
-		d.NextStep = "run `palisadectl auto-repair on`"
+		w.NextStep = "run `palisadectl auto-repair on`"
 	case reasonSizeOne:
-		d.NextStep = "set Size to the number of members in all processes"
+		w.NextStep = "set Size to the number of members in all processes"
 	}
-	return d
+	return w
 }
 
 // recoveryWarnings returns the warnings of the first member that reports any. The members normally
 // find the same obstacles. Without a quorum, Decider.Outage has newer information.
-func (c *Catalog) recoveryWarnings(reports Reports) []string {
+func (c *Catalog) recoveryWarnings(reports Reports) []Warning {
 	m, found := find(c.Members, func(m Member) bool { return len(reports[m.ID].RecoveryWarnings) > 0 })
 	if !found || !c.HasQuorum(reports) {
 		return nil

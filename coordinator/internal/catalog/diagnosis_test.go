@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -17,15 +18,15 @@ func TestRecoveryCheck_WarnsOfLastingObstacles(t *testing.T) {
 		change func(r *Round, c *Catalog, n int)
 	}{
 		"healthy":          {none, func(*Round, *Catalog, int) {}},
-		"silent address":   {"no answer from n9:1;.*machine is off", func(r *Round, _ *Catalog, _ int) { list(r, 9) }},
-		"unresolved seed":  {"typo:1.*correct Seeds", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Lookup.Unresolved = []string{"typo:1"} }},
-		"unlisted member":  {"the seeds do not list node 3;.*two holders", func(r *Round, _ *Catalog, _ int) { r.Lookup.Addresses = r.Lookup.Addresses[:2] }},
-		"other size":       {"Size is 3 and 5", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Config.Size = 5 }},
+		"silent address":   {"silent_address: no answer from n9:1;.*machine is off", func(r *Round, _ *Catalog, _ int) { list(r, 9) }},
+		"unresolved seed":  {"unresolved_seed: .*typo:1.*correct Seeds", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Lookup.Unresolved = []string{"typo:1"} }},
+		"unlisted member":  {"unlisted_process: the seeds do not list node 3;.*two holders", func(r *Round, _ *Catalog, _ int) { r.Lookup.Addresses = r.Lookup.Addresses[:2] }},
+		"other size":       {"settings_differ: .*Size is 3 and 5", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Config.Size = 5 }},
 		"other MaxTTL":     {"MaxTTL is.*the same values", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Config.MaxTTL = time.Hour }},
-		"failed store":     {"node 2 at n2:1 has stopped using", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Report.Failed = true }},
-		"too few":          {"2 of the 3 processes", func(r *Round, c *Catalog, _ int) { *r = roundOf(c, 1, 2) }},
+		"failed store":     {"failed_store: node 2 at n2:1 has stopped using", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Report.Failed = true }},
+		"too few":          {"too_few_processes: .*2 of the 3 processes", func(r *Round, c *Catalog, _ int) { *r = roundOf(c, 1, 2) }},
 		"mixed storage":    {"the same kind of storage", func(r *Round, _ *Catalog, _ int) { r.Answers[1].Report.Ephemeral = false }},
-		"repair is off":    {"auto-repair on", func(_ *Round, c *Catalog, _ int) { c.AutoRepair.Disabled = true }},
+		"repair is off":    {"manual_recovery: .*auto-repair on", func(_ *Round, c *Catalog, _ int) { c.AutoRepair.Disabled = true }},
 		"rollout":          {none, func(r *Round, _ *Catalog, n int) { list(r, 10+n/2) }},
 		"silent at times":  {none, func(r *Round, _ *Catalog, n int) { list(r, 10+n%2) }},
 		"restarts in turn": {none, func(r *Round, c *Catalog, n int) { *r = roundOf(c, 1, NodeID(2+n%2)) }},
@@ -58,7 +59,11 @@ func TestRecoveryCheck_WarnsOfLastingObstacles(t *testing.T) {
 			if n < 2 {
 				want = none
 			}
-			require.Regexp(t, want, strings.Join(check.Observe(r), "\n"), "%s, round %d", name, n)
+			var got strings.Builder
+			for _, w := range check.Observe(r) {
+				fmt.Fprintf(&got, "%s: %s; %s; %s\n", w.Kind, w.Problem, w.Effect, w.NextStep)
+			}
+			require.Regexp(t, want, got.String(), "%s, round %d", name, n)
 		}
 		require.Empty(t, check.Observe(roundOf(clusterOf(t, 1, 2, 3), 1, 2, 3)), "%s, once it has passed", name)
 	}

@@ -394,15 +394,15 @@ func (r Round) decideYield(self Answer, whole []*Catalog) (_ Decision, atOnce bo
 	return Decision{}, true
 }
 
-// Outage returns the text of a Diagnosis that says what is lost, which addresses are silent, when
-// locks return, and whether someone must act. r is the round that Decide has last received. The
-// result is empty if a cluster is whole, or if nobody remembers one.
-func (d *Decider) Outage(r Round) string {
+// Outage says what is lost, which addresses are silent, when locks return, and whether someone must
+// act. r is the round that Decide has last received. The result is zero if a cluster is whole, or
+// if nobody remembers one.
+func (d *Decider) Outage(r Round) Diagnosis {
 	clusters := r.clusters()
 	if len(clusters) == 0 || len(r.whole()) > 0 {
-		return ""
+		return Diagnosis{}
 	}
-	return d.diagnose(r, r.describeLoss(clusters[0])).String()
+	return d.diagnose(r, r.describeLoss(clusters[0]))
 }
 
 // describeLoss says why the cluster of c is not whole.

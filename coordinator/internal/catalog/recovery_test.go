@@ -330,7 +330,7 @@ func TestOutage(t *testing.T) {
 		Problem:  "no quorum in any group, because the data of node 2, node 3 is lost or unreachable",
 		Effect:   "the cluster recovers by itself, and locks return in about 1m53s",
 		NextStep: "wait, and keep the processes running",
-	}, ParseDiagnosis(d.Outage(r.at(10))))
+	}, d.Outage(r.at(10)))
 
 	d = Decider{}
 	require.Regexp(t, "2 of the 3 processes.*someone must act.*start the others", d.Outage(roundOf(c, 1, 4)))
@@ -347,7 +347,7 @@ func TestOutage_NamesSilentMember(t *testing.T) {
 	c.Members[1].Name = "pod-b"
 	r := roundOf(c, 1)
 	r.Lookup.Addresses = append(r.Lookup.Addresses, address(2), "unknown:1")
-	require.Contains(t, new(Decider).Outage(r), "no answer from "+address(2)+" (last known as pod-b), unknown:1;")
+	require.Contains(t, new(Decider).Outage(r).String(), "no answer from "+address(2)+" (last known as pod-b), unknown:1;")
 }
 
 func TestPlanRecovery(t *testing.T) {

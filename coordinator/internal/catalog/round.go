@@ -154,6 +154,7 @@ func (r Round) checkSize() error {
 	}
 	if len(staying) < size {
 		return obstacle{
+			kind:    WarnTooFewProcesses,
 			problem: fmt.Sprintf("the seeds lead to %d of the %d processes that a new cluster needs", len(staying), size),
 			remedy:  "start the others and wait until DNS lists them, or check Seeds and Size",
 			subject: fmt.Sprint(staying), // in a rollout, a different process is missing each time

@@ -140,9 +140,8 @@ func (c *cluster) status() string {
 	for _, r := range s.AutoRepair.Recent {
 		line("  repaired: %s %d", r.Kind, r.Node)
 	}
-	for _, warning := range s.Warnings {
-		d := ParseDiagnosis(warning)
-		line("  warning: %s: %s", d.Problem, d.Effect)
+	for _, w := range s.Warnings {
+		line("  warning %s: %s: %s", w.Kind, w.Problem, w.Effect)
 	}
 	return out.String()
 }

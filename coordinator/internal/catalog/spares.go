@@ -291,20 +291,28 @@ func (c *Catalog) chooseLast(node NodeID) {
 	c.ChosenLast = append(others[max(0, len(others)+1-maxChosenLast):], node)
 }
 
-// sizeWarnings warns if there are too few processes for Size, or if a sole member on ephemeral
-// storage has spares, to which it cannot hand over.
-func (c *Catalog) sizeWarnings(reports Reports) []string {
+// sizeWarnings warns if there are too few processes for Size, or if a sole member has spares, to
+// which it cannot hand over. If all processes are configured for a larger cluster, settingWarnings
+// has the better advice.
+func (c *Catalog) sizeWarnings(reports Reports) []Warning {
 	members := c.candidates()
 	spares := c.spares(reports)
+	configured, _ := c.commonConfig(reports)
 	switch {
 	case len(members)+len(spares) < c.Size:
-		return []string{fmt.Sprintf("the cluster has %d of its %d members: start more processes", len(members), c.Size)}
-	case c.Size == 1 && len(spares) > 0 && c.Members[0].Ephemeral:
-		return []string{Diagnosis{
-			Problem:  "Size is 1 on ephemeral storage, and a sole member cannot hand over to a spare",
-			Effect:   "each rollout stops the locks and ends all leases",
+		return []Warning{{
+			Kind:     WarnTooFewMembers,
+			Problem:  fmt.Sprintf("the cluster has %d of its %d members", len(members), c.Size),
+			Effect:   "it may survive fewer failures than planned",
+			NextStep: "start more processes",
+		}}
+	case c.Size == 1 && len(spares) > 0 && configured.Size <= 1:
+		return []Warning{{
+			Kind:     WarnSoleMember,
+			Problem:  "Size is 1, and a spare cannot replace a sole member",
+			Effect:   "each rollout stops the locks, as does a failure of that member; on ephemeral storage, all leases end too",
 			NextStep: fmt.Sprintf("run at least %[1]d processes, run `palisadectl member resize %[1]d`, and then set Size to %[1]d", max(minReplicas, c.Replicas)),
-		}.String()}
+		}}
 	}
 	return nil
 }

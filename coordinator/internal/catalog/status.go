@@ -46,10 +46,10 @@ type Status struct {
 	Members        []MemberStatus       `cbor:"5,keyasint,omitzero"`
 	Groups         []GroupStatus        `cbor:"6,keyasint,omitzero"`
 	Pending        []Pending            `cbor:"7,keyasint,omitzero"`
-	Warnings       []string             `cbor:"8,keyasint,omitzero"`
+	Warnings       []Warning            `cbor:"8,keyasint,omitzero"`
 	AutoRepair     AutoRepair           `cbor:"9,keyasint,omitzero"`
 	Spares         []MemberStatus       `cbor:"10,keyasint,omitzero"`
-	Outage         string               `cbor:"11,keyasint,omitzero"` // see Decider.Outage
+	Outage         Diagnosis            `cbor:"11,keyasint,omitzero"` // see Decider.Outage
 }
 
 // MemberStatus describes a member.
@@ -128,6 +128,8 @@ func (c *Catalog) Status(reports Reports, waited time.Duration) Status {
 		s.Spares = append(s.Spares, memberStatus(m, StateSpare, reports[m.ID]))
 	}
 	s.Warnings = slices.Concat(
+		c.secondClusterWarnings(reports),
+		c.settingWarnings(reports),
 		c.zoneWarnings(),
 		c.recoveryWarnings(reports),
 		c.diskWarnings(reports),
@@ -215,11 +217,16 @@ func (c *Catalog) problem(m Member, reports Reports) string {
 
 // electionTimeoutWarnings warns if the running members have different election timeouts. The
 // catalog does not store the value, so that a rollout can change it.
-func (c *Catalog) electionTimeoutWarnings(reports Reports) []string {
+func (c *Catalog) electionTimeoutWarnings(reports Reports) []Warning {
 	first, _ := find(c.Members, reports.Running)
 	for _, m := range c.Members {
 		if a, b := reports[first.ID].ElectionTimeout, reports[m.ID].ElectionTimeout; reports.Running(m) && a != b {
-			return []string{fmt.Sprintf("ElectionTimeout is %v on %s and %v on %s: use the same value in all processes", a, c.Label(first.ID), b, c.Label(m.ID))}
+			return []Warning{{
+				Kind:     WarnElectionTimeoutsDiffer,
+				Problem:  fmt.Sprintf("ElectionTimeout is %v on %s and %v on %s", a, c.Label(first.ID), b, c.Label(m.ID)),
+				Effect:   "the member with the shorter timeout may start needless elections",
+				NextStep: "use the same value in all processes",
+			}}
 		}
 	}
 	return nil
@@ -229,7 +236,7 @@ func (c *Catalog) electionTimeoutWarnings(reports Reports) []string {
 const StarvationRemedy = `run fewer goroutines that compute at once, or see "Starved processes" in docs/runbooks.md`
 
 // starvationWarnings names the running members and spares that are starved of CPU time.
-func (c *Catalog) starvationWarnings(reports Reports) []string {
+func (c *Catalog) starvationWarnings(reports Reports) []Warning {
 	var labels []string
 	for _, m := range slices.Concat(c.Members, c.spares(reports)) {
 		if reports.Running(m) && reports[m.ID].Starved {
@@ -239,17 +246,19 @@ func (c *Catalog) starvationWarnings(reports Reports) []string {
 	if len(labels) == 0 {
 		return nil
 	}
-	d := Diagnosis{
+	return []Warning{{
+		Kind:     WarnStarved,
 		Problem:  "starved of CPU time: " + strings.Join(labels, ", "),
 		Effect:   "locks and failovers are slow, and leases can be lost if the load grows or a member fails",
 		NextStep: StarvationRemedy,
-	}
-	return []string{d.String()}
+	}}
 }
+
+const policyRemedy = "correct the file; the log of that process says what is wrong"
 
 // policyWarnings names the running members and spares that cannot load their policy file, and two
 // of the others if their files differ.
-func (c *Catalog) policyWarnings(reports Reports) (warnings []string) {
+func (c *Catalog) policyWarnings(reports Reports) (warnings []Warning) {
 	var loaded []Member
 	for _, m := range slices.Concat(c.Members, c.spares(reports)) {
 		switch r := reports[m.ID]; {
@@ -257,14 +266,29 @@ func (c *Catalog) policyWarnings(reports Reports) (warnings []string) {
 		case !r.BadPolicyFile:
 			loaded = append(loaded, m)
 		case r.PolicyDigest == "":
-			warnings = append(warnings, m.Label()+" cannot load its policy file, and serves no clients: its log says why")
+			warnings = append(warnings, Warning{
+				Kind:     WarnBadPolicyFile,
+				Problem:  m.Label() + " cannot load its policy file",
+				Effect:   "it serves no clients",
+				NextStep: policyRemedy,
+			})
 		default:
-			warnings = append(warnings, m.Label()+" cannot reload its policy file, and enforces the previous one: its log says why")
+			warnings = append(warnings, Warning{
+				Kind:     WarnBadPolicyFile,
+				Problem:  m.Label() + " cannot reload its policy file",
+				Effect:   "it enforces the previous one",
+				NextStep: policyRemedy,
+			})
 		}
 	}
 	differs := func(m Member) bool { return reports[m.ID].PolicyDigest != reports[loaded[0].ID].PolicyDigest }
 	if other, ok := find(loaded, differs); ok {
-		warnings = append(warnings, fmt.Sprintf("%s and %s enforce different policies: give all processes the same policy file", loaded[0].Label(), other.Label()))
+		warnings = append(warnings, Warning{
+			Kind:     WarnPoliciesDiffer,
+			Problem:  fmt.Sprintf("%s and %s enforce different policies", loaded[0].Label(), other.Label()),
+			Effect:   "what a client may do depends on the member that serves it",
+			NextStep: "give all processes the same policy file",
+		})
 	}
 	return warnings
 }

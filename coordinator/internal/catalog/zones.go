@@ -118,7 +118,7 @@ func (c *Catalog) isSettled(reports Reports) bool {
 
 // zoneWarnings names the zones whose loss would stop a group, and the members that lack a
 // zone although others have one.
-func (c *Catalog) zoneWarnings() (warnings []string) {
+func (c *Catalog) zoneWarnings() (warnings []Warning) {
 	zones := c.zones()
 	if len(zones) == 0 || len(c.Members) == 1 {
 		return nil
@@ -130,11 +130,12 @@ func (c *Catalog) zoneWarnings() (warnings []string) {
 	}
 	for _, zone := range slices.Compact(slices.Sorted(maps.Values(zones))) {
 		if stopped, members := c.dependsOn(zone); stopped > 0 {
-			warnings = append(warnings, Diagnosis{
+			warnings = append(warnings, Warning{
+				Kind:     WarnSharedZone,
 				Problem:  fmt.Sprintf("too many members (%s) run in the same zone, %s", c.Label(members...), zone),
 				Effect:   fmt.Sprintf("the loss of zone %s would stop the locks of %d of %d groups", zone, stopped, len(c.Groups)),
 				NextStep: remedy,
-			}.String())
+			})
 		}
 	}
 	var unknown []NodeID
@@ -144,7 +145,12 @@ func (c *Catalog) zoneWarnings() (warnings []string) {
 		}
 	}
 	if len(unknown) > 0 {
-		warnings = append(warnings, fmt.Sprintf("each member without a zone (%s) counts as a zone of its own: set Config.Zone on all members", c.Label(unknown...)))
+		warnings = append(warnings, Warning{
+			Kind:     WarnMissingZone,
+			Problem:  fmt.Sprintf("some members (%s) have no zone", c.Label(unknown...)),
+			Effect:   "each of them counts as a zone of its own",
+			NextStep: "set Config.Zone on all members",
+		})
 	}
 	return warnings
 }

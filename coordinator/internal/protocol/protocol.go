@@ -172,9 +172,9 @@ var (
 
 // An OutageError says what a cluster has lost, and when its locks return; see
 // catalog.Decider.Outage.
-type OutageError string
+type OutageError catalog.Diagnosis
 
-func (e OutageError) Error() string { return string(e) }
+func (e OutageError) Error() string { return catalog.Diagnosis(e).String() }
 
 // ErrNoMemberReached ends the errors of a client that has never connected.
 var ErrNoMemberReached = errors.New("check that the members are running, and that this client has their addresses as its seeds")
@@ -353,18 +353,18 @@ const (
 
 // Health describes the node's disk and its connections to other members.
 type Health struct {
-	Incarnation    uint64 // the start counter of the store
-	StoresReplaced uint64 // how often this process has continued with an empty store
-	Clients        int    // connected clients
-	DiskFreeBytes  uint64 // 0 if unknown
-	Slow           bool   // the node is much slower than its peers
-	Admitted       bool   // the node may exchange Raft messages
-	Spare          bool   // the cluster has no need for the node as a member
-	MemberErr      error  // why Admitted and Spare are false
-	StorageErr     error  // why the replicas have stopped; wraps ErrStorageFailed
-	Outage         string // see catalog.Decider.Outage
-	CatchUpErr     error  // what the node's replicas have waited for since they started, or nil
-	Peers          []Peer // sorted by ID
+	Incarnation    uint64            // the start counter of the store
+	StoresReplaced uint64            // how often this process has continued with an empty store
+	Clients        int               // connected clients
+	DiskFreeBytes  uint64            // 0 if unknown
+	Slow           bool              // the node is much slower than its peers
+	Admitted       bool              // the node may exchange Raft messages
+	Spare          bool              // the cluster has no need for the node as a member
+	MemberErr      error             // why Admitted and Spare are false
+	StorageErr     error             // why the replicas have stopped; wraps ErrStorageFailed
+	Outage         catalog.Diagnosis // see catalog.Decider.Outage
+	CatchUpErr     error             // what the node's replicas have waited for since they started, or nil
+	Peers          []Peer            // sorted by ID
 
 	SeedsErr  error // see catalog.StartCheck
 	FoundDown bool  // the process has evidence that the cluster is down, and may start without it
@@ -383,7 +383,7 @@ type Peer struct {
 // PeersToReport returns the peers whose errors are worth showing to a person. During an outage it
 // omits those that have left the seeds and do not respond, because they were probably deleted.
 func (h Health) PeersToReport() []Peer {
-	gone := func(p Peer) bool { return h.Outage != "" && !p.Listed && !RejectsWorkingPeer(p.Err) }
+	gone := func(p Peer) bool { return !h.Outage.IsZero() && !p.Listed && !RejectsWorkingPeer(p.Err) }
 	return slices.DeleteFunc(slices.Clone(h.Peers), gone)
 }
 

@@ -17,7 +17,7 @@ func TestShowsUnavailable(t *testing.T) {
 	}{
 		"refused":                   {true, netstream.ErrRefused},
 		"closed by a proxy":         {true, netstream.ErrHandshake},
-		"reports an outage":         {true, OutageError("no quorum")},
+		"reports an outage":         {true, OutageError{Problem: "no quorum"}},
 		"full disk":                 {true, &netstream.RejectedError{ByPeer: true, Code: CodeFailed}},
 		"peer's certificate is old": {true, untrusted(x509.CertificateInvalidError{Reason: x509.Expired})},
 		"not dialed":                {false, nil},

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/charset"
 	"github.com/palisade-go/palisade/statemachine"
@@ -59,7 +60,7 @@ type Welcome struct {
 	// OverQuota is set in addition to Error if the reason is the limit on connections.
 	OverQuota bool `cbor:"4,keyasint,omitzero"`
 	// Outage is set if Error is a protocol.OutageError.
-	Outage bool `cbor:"7,keyasint,omitzero"`
+	Outage catalog.Diagnosis `cbor:"7,keyasint,omitzero"`
 	// PeerDelay is as in Response.
 	PeerDelay time.Duration `cbor:"8,keyasint,omitzero"`
 }

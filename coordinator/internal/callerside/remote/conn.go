@@ -98,8 +98,8 @@ func Dial(ctx context.Context, endpoint *netstream.Endpoint, address string, sec
 		err = catalog.ErrPermissionDenied.Errorf("%s", w.Error)
 	case w.OverQuota:
 		err = fmt.Errorf("%w: %s", protocol.ErrOverQuota, w.Error)
-	case w.Outage:
-		err = protocol.OutageError(w.Error)
+	case !w.Outage.IsZero():
+		err = protocol.OutageError(w.Outage)
 	case w.Error != "":
 		err = errors.New(w.Error)
 	case !w.Cluster.Valid():

@@ -111,13 +111,13 @@ func (s *Seeds) expirePromise(asked time.Time) {
 
 // findings is what the rounds and the questions of other processes have shown. Gate.mu guards it.
 type findings struct {
-	problem    error           // why the last attempt to bootstrap has failed
-	outage     string          // see catalog.Decider.Outage
-	unanswered []protocol.Peer // in the last round; before the first has ended, all seeds
+	problem    error             // why the last attempt to bootstrap has failed
+	outage     catalog.Diagnosis // see catalog.Decider.Outage
+	unanswered []protocol.Peer   // in the last round; before the first has ended, all seeds
 
-	otherCluster string    // describes another cluster of this name
-	otherLogged  time.Time // when that was last logged
-	yieldHeard   time.Time // when another cluster last said that it may yield
+	otherCluster *catalog.Warning // see SecondCluster
+	otherLogged  time.Time        // when that was last logged
+	yieldHeard   time.Time        // when another cluster last said that it may yield
 }
 
 // SeedsClient returns a client whose rounds start with this node.
@@ -234,6 +234,7 @@ func (g *Gate) watchSeeds() {
 		current = &series{decider: catalog.ResumeDecider(progress)}
 	}
 	for g.ctx.Err() == nil {
+		g.expireSecondCluster()
 		began := time.Now()
 		interval := min(pollRetries*g.cfg.RetryInterval, maxRoundInterval)
 		c := g.cfg.Identity.State().Catalog
@@ -247,7 +248,7 @@ func (g *Gate) watchSeeds() {
 		needed := unavailable || mayRetire || g.hasForeignPeer() || g.cfg.Seeds.Problem() != nil
 		if !needed {
 			current = nil
-			g.setFindings(catalog.Round{}, "", nil)
+			g.setFindings(catalog.Round{}, catalog.Diagnosis{}, nil)
 		}
 		if !needed && time.Since(checked) >= g.cfg.ExchangeInterval {
 			checked = began
@@ -267,8 +268,8 @@ func (g *Gate) watchSeeds() {
 // A series is the state of consecutive rounds.
 type series struct {
 	decider  catalog.Decider
-	began    time.Time // zero before the first round
-	logged   string    // the outage that was last logged, without its progress
+	began    time.Time         // zero before the first round
+	logged   catalog.Diagnosis // the outage that was last logged, without its progress
 	loggedAt time.Time
 
 	downSince time.Time // the end of the first of the latest rounds that found the cluster down, or zero
@@ -303,23 +304,23 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 	}
 
 	if wasRetired := round.Answers[0].Retired != nil; wasRetired && g.describe().Catalog != nil {
-		g.setFindings(round, "", nil) // the round describes the time before the new cluster
+		g.setFindings(round, catalog.Diagnosis{}, nil) // the round describes the time before the new cluster
 		return round
 	}
 	outage := s.decider.Outage(round)
 	// A member that restarts with the wrong CA finds no other store. It must not advise a recovery.
 	isRejection := func(address string) bool { return errors.Is(round.Errors[address], netstream.ErrRejected) }
 	if check.DownAfter == 0 && slices.ContainsFunc(round.Silent(), isRejection) {
-		outage = ""
+		outage = catalog.Diagnosis{}
 	}
 	g.setFindings(round, outage, problem)
 	// The countdown alone is no reason for another record. A new Decider has none.
 	state := new(catalog.Decider).Outage(round)
 	due := state != s.logged || time.Since(s.loggedAt) >= warningInterval
-	if outage != "" && due && time.Since(s.began) >= outageLogDelay {
+	if !outage.IsZero() && due && time.Since(s.began) >= outageLogDelay {
 		s.logged = state
 		s.loggedAt = time.Now()
-		g.cfg.Logger.Warn("the cluster cannot grant locks", catalog.ParseDiagnosis(outage).LogAttrs()...)
+		g.cfg.Logger.Warn("the cluster cannot grant locks", outage.LogAttrs()...)
 	}
 	return round
 }
@@ -383,7 +384,7 @@ func (g *Gate) bootstrap(round catalog.Round, self catalog.Report) error {
 }
 
 // setFindings stores the results of a round.
-func (g *Gate) setFindings(round catalog.Round, outage string, problem error) {
+func (g *Gate) setFindings(round catalog.Round, outage catalog.Diagnosis, problem error) {
 	silent := round.Silent()
 	var unanswered []protocol.Peer
 	for _, address := range slices.Sorted(maps.Keys(round.Errors)) {
@@ -415,24 +416,30 @@ func (g *Gate) BootstrapProblem() error {
 
 // Outage returns the result of catalog.Decider.Outage for the last round, unless that is known to
 // be outdated.
-func (g *Gate) Outage() string {
+func (g *Gate) Outage() catalog.Diagnosis {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	if g.found.outage == "" || g.ctx.Err() != nil || g.cfg.Identity.State().Catalog.CanCommitAll(g.reportsLocked()) {
-		return ""
+	if g.found.outage.IsZero() || g.ctx.Err() != nil || g.cfg.Identity.State().Catalog.CanCommitAll(g.reportsLocked()) {
+		return catalog.Diagnosis{}
 	}
 	return g.found.outage
 }
 
-// Warnings returns a warning if this node has recently been in contact with another cluster of its
-// name.
-func (g *Gate) Warnings() []string {
+// SecondCluster returns the value for catalog.Report.SecondCluster.
+func (g *Gate) SecondCluster() *catalog.Warning {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	if time.Since(g.found.otherLogged) >= 2*warningInterval {
-		return nil
+	return g.found.otherCluster
+}
+
+// expireSecondCluster ends the warning of observeCluster if no contact has renewed it.
+func (g *Gate) expireSecondCluster() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.found.otherCluster != nil && time.Since(g.found.otherLogged) >= 2*warningInterval {
+		g.found.otherCluster = nil
+		g.cfg.OnChange()
 	}
-	return []string{g.found.otherCluster}
 }
 
 // observeCluster warns if the process at address has a quorum in another cluster than this node's.
@@ -444,9 +451,14 @@ func (g *Gate) observeCluster(id catalog.ClusterID, address string) {
 		return
 	}
 	g.found.otherLogged = time.Now()
-	g.found.otherCluster = fmt.Sprintf("another cluster of this name, %v, runs at %s, so a key can have two holders: "+
-		"if this lasts, make the seeds of both clusters list all processes, or stop one cluster", id, address)
-	g.cfg.Logger.Warn("found another cluster of this name", "cause", g.found.otherCluster)
+	g.found.otherCluster = &catalog.Warning{
+		Kind:     catalog.WarnSecondCluster,
+		Problem:  fmt.Sprintf("another cluster of this name, %v, runs at %s", id, address),
+		Effect:   "a key can have two holders",
+		NextStep: "make the seeds of both clusters list all processes, or stop one cluster",
+	}
+	g.cfg.Logger.Warn("found another cluster of this name", g.found.otherCluster.LogAttrs()...)
+	g.cfg.OnChange()
 }
 
 // observeMayYield notes that the cluster id may yield, unless it is this node's.

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -138,7 +139,7 @@ func TestOpen_LowDiskKeepsQuorum(t *testing.T) {
 			cfg.Env.Gauge = func(string) (uint64, error) { return free[cfg.Node].Load(), nil }
 		}
 		waitForWarning := func(text string) {
-			cl.waitFor(func() bool { return strings.Contains(strings.Join(cl.nodes[1].Membership().Warnings, "\n"), text) })
+			cl.waitFor(func() bool { return strings.Contains(fmt.Sprint(cl.nodes[1].Membership().Warnings), text) })
 		}
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)

@@ -100,17 +100,20 @@ func (cr *counterRaiser) now(c *catalog.Catalog) clock.TokenReading {
 
 // warnings returns a warning for catalog.Status if the counter of a local replica is ahead of the
 // clock. It names the group with the longest lead.
-func (cr *counterRaiser) warnings(c *catalog.Catalog) []string {
+func (cr *counterRaiser) warnings(c *catalog.Catalog) []catalog.Warning {
 	now := cr.now(c)
-	var warnings []string
+	var warnings []catalog.Warning
 	longest := maxCounterLead
 	for i := range c.Groups {
 		group := statemachine.GroupID(i + 1)
 		if lead := now.Until(cr.raft.node().Stats(group).TokenCounter); lead > longest {
 			longest = lead
-			warnings = []string{fmt.Sprintf(
-				"the token counter of group %d is %v ahead of the clock, so tokens could repeat if data is lost; unless `palisadectl tokens raise` caused this, check the members' clocks",
-				group, lead.Round(time.Minute))}
+			warnings = []catalog.Warning{{
+				Kind:     catalog.WarnTokenCounterAhead,
+				Problem:  fmt.Sprintf("the token counter of group %d is %v ahead of the clock", group, lead.Round(time.Minute)),
+				Effect:   "tokens could repeat if data is lost",
+				NextStep: "unless `palisadectl tokens raise` caused this, check the members' clocks",
+			}}
 		}
 	}
 	return warnings

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"fmt"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -123,7 +124,7 @@ func TestCounter_ClockIsSetAfterStart(t *testing.T) {
 func TestCounter_WarnsWhenAhead(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		warned := func() bool {
-			return strings.Contains(strings.Join(cl.nodes[1].Membership().Warnings, "\n"), "ahead of the clock")
+			return strings.Contains(fmt.Sprint(cl.nodes[1].Membership().Warnings), "ahead of the clock")
 		}
 		skew := map[nodeID]time.Duration{1: maxCounterLead + 30*election}
 		cl.peers = []nodeID{1}

@@ -333,8 +333,8 @@ func TestElectionTimeout_RollingChange(t *testing.T) {
 		cl.startGroup()
 		cl.configure = func(cfg *Config) { cfg.ElectionTimeout = 2 * election }
 		for i, want := range [][]string{
-			{"ElectionTimeout is 2s on node-1 and 1s on node-2: use the same value in all processes"},
-			{"ElectionTimeout is 2s on node-1 and 1s on node-3: use the same value in all processes"},
+			{"ElectionTimeout is 2s on node-1 and 1s on node-2"},
+			{"ElectionTimeout is 2s on node-1 and 1s on node-3"},
 			nil,
 		} {
 			id := nodeID(i + 1)
@@ -342,7 +342,11 @@ func TestElectionTimeout_RollingChange(t *testing.T) {
 			cl.start(id)
 			cl.waitReady(1, 2, 3)
 			time.Sleep(exchangeInterval)
-			require.Equal(t, want, cl.nodes[1].Membership().Warnings)
+			var problems []string
+			for _, w := range cl.nodes[1].Membership().Warnings {
+				problems = append(problems, w.Problem)
+			}
+			require.Equal(t, want, problems)
 		}
 		cl.stop(2)
 		time.Sleep(election)

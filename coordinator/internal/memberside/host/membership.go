@@ -57,7 +57,6 @@ func (a *administrator) Membership() catalog.Status {
 func (a *administrator) status(c *catalog.Catalog, reports catalog.Reports) catalog.Status {
 	s := c.Status(a.gate.AddSpares(c, reports), a.waited(c))
 	s.Warnings = append(s.Warnings, a.raiser.warnings(c)...)
-	s.Warnings = append(a.gate.Warnings(), s.Warnings...) // a second cluster is the most serious
 	s.Outage = a.gate.Outage()
 	for i, m := range s.Members {
 		if _, reported := reports[m.ID]; reported {

@@ -72,14 +72,14 @@ func (in *incarnation) serveRelay(request *netstream.Request) {
 		err = errSpare
 	}
 	// If no member is left, this refusal is all that a client can learn.
-	if outage := in.gate.Outage(); err != nil && outage != "" {
+	if outage := in.gate.Outage(); err != nil && !outage.IsZero() {
 		err = protocol.OutageError(outage)
 	} else if in.id.State().Catalog == nil && errors.Is(in.gate.BootstrapProblem(), catalog.ErrIncomplete) {
-		err = protocol.OutageError(catalog.Diagnosis{
+		err = protocol.OutageError{
 			Problem:  fmt.Sprint("starting: no process has the data of a cluster; ", in.gate.BootstrapProblem()),
 			Effect:   "no locks are granted while this lasts",
 			NextStep: "someone must act, unless a rollout is still starting the processes: " + catalog.SilentRemedy,
-		}.String())
+		}
 	}
 	if err == nil && request.Peer.Node == 0 && !request.Peer.Admin {
 		err = in.checkAcceptedByPeers()

@@ -35,7 +35,7 @@ type reporter struct {
 
 	mu       sync.Mutex
 	progress map[statemachine.GroupID]catalog.ReplicaReport // see setProgress
-	warnings []string                                       // see setRecoveryWarnings
+	warnings []catalog.Warning                              // see setRecoveryWarnings
 }
 
 // setClosing makes all later reports say that the node is draining.
@@ -56,7 +56,7 @@ func (rp *reporter) setProgress(group statemachine.GroupID, p catalog.ReplicaRep
 }
 
 // setRecoveryWarnings sets catalog.Report.RecoveryWarnings.
-func (rp *reporter) setRecoveryWarnings(warnings []string) {
+func (rp *reporter) setRecoveryWarnings(warnings []catalog.Warning) {
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
 	if !slices.Equal(rp.warnings, warnings) {
@@ -79,6 +79,7 @@ func (rp *reporter) report() catalog.Report {
 		Address:         cmp.Or(rp.address.String(), listed.Address),
 		Name:            rp.cfg.Name,
 		ReplaceAfter:    rp.cfg.ReplaceAfter,
+		Config:          rp.cfg.Bootstrap,
 		Ephemeral:       rp.cfg.Ephemeral,
 		Stopping:        rp.stopping.Load(),
 		Store:           s.Store,
@@ -145,6 +146,7 @@ func (p *publisher) publish() {
 	defer p.mu.Unlock()
 	report := p.reporter.report()
 	report.Connected = p.gate.Connected()
+	report.SecondCluster = p.gate.SecondCluster()
 	server := p.server.Load()
 	// Enforce the rules before the report says so. A server accepts no client until this has run
 	// once.

@@ -19,7 +19,7 @@ type riskMonitor struct {
 
 	checked  time.Time // when the last check began, or else when Raft started
 	recovery catalog.RecoveryCheck
-	seen     map[string]int // the consecutive checks that have found each warning of the last one
+	seen     map[catalog.Warning]int // the consecutive checks that have found each warning of the last one
 }
 
 // step makes a check if one is due, and returns the time until the next.
@@ -52,13 +52,16 @@ func (m *riskMonitor) check(ctx context.Context) {
 
 // logWarnings logs a warning at the second check in a row that finds it. One check is not enough,
 // because a rollout can put two members into one zone for a moment.
-func (m *riskMonitor) logWarnings(warnings []string) {
+func (m *riskMonitor) logWarnings(warnings []catalog.Warning) {
 	previous := m.seen
-	m.seen = map[string]int{}
+	m.seen = map[catalog.Warning]int{}
 	for _, warning := range warnings {
+		if warning.Kind == catalog.WarnSecondCluster {
+			continue // the gate that finds the other cluster logs it at once
+		}
 		m.seen[warning] = previous[warning] + 1
 		if previous[warning]%checksPerRecord == 1 {
-			m.admin.log.Warn("the cluster is at risk", catalog.ParseDiagnosis(warning).LogAttrs()...)
+			m.admin.log.Warn("the cluster is at risk", warning.LogAttrs()...)
 		}
 	}
 }

@@ -42,6 +42,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/fair"
@@ -213,7 +214,10 @@ func (s *Server) Serve(request *netstream.Request) {
 // because a client gives up when its seeds reject it.
 func Refuse(request *netstream.Request, reason error) {
 	welcome := wire.Welcome{Error: reason.Error(), OverQuota: errors.Is(reason, errLimit), Denied: errors.Is(reason, errDenied)}
-	welcome.Outage = errors.As(reason, new(protocol.OutageError))
+	var outage protocol.OutageError
+	if errors.As(reason, &outage) {
+		welcome.Outage = catalog.Diagnosis(outage)
+	}
 	_, _ = request.Accept(wire.Encode(welcome))
 }
 

@@ -135,7 +135,7 @@ func (r *run) failZone(n *node) effect {
 	stops := stopsGroup(info, lost)
 	r.eventually(fmt.Sprintf("report whether the loss of %s stops a group (%t)", n.zone, stops), func(ctx context.Context) (err error) {
 		info, err = admin.Describe(ctx, r.admin.process.Coordinator)
-		warned := slices.ContainsFunc(info.Warnings, func(w string) bool { return strings.Contains(w, "loss of zone "+n.zone) })
+		warned := slices.ContainsFunc(info.Warnings, func(w admin.Warning) bool { return strings.Contains(w.Effect, "loss of zone "+n.zone) })
 		if err == nil && warned != stops {
 			return fmt.Errorf("the warnings are %q", info.Warnings)
 		}

@@ -316,7 +316,7 @@ func TestPolicy_MissingAndDifferingFiles(t *testing.T) {
 		warnings := func() string {
 			cluster, err := admin.Describe(harness.Context(t), operator)
 			require.NoError(t, err)
-			return strings.Join(cluster.Warnings, "\n")
+			return fmt.Sprint(cluster.Warnings)
 		}
 		c.Node(1).Acquire(t, "own")
 		app := c.AddClientAs("app")
@@ -337,7 +337,7 @@ func TestPolicy_MissingAndDifferingFiles(t *testing.T) {
 
 		files[2].Set(t, "")
 		files[3].Set(t, "")
-		require.Empty(t, warnings())
+		require.Equal(t, "[]", warnings())
 		require.NoError(t, c.Node(1).Coordinator().Ready())
 		files[3].Set(t, "invalid")
 		require.Contains(t, warnings(), "enforces the previous one")

@@ -482,7 +482,7 @@ func TestRecovery_FailedStoreMustBeNamed(t *testing.T) {
 
 		require.NoError(t, sendOrder(t, c, adminIdentity, c.Node(1)))
 		time.Sleep(2 * harness.TTL)
-		require.Contains(t, c.Node(3).Status().Outage, "node-2 at "+failed.Address()+" has stopped using its store")
+		require.Contains(t, c.Node(3).Status().Outage.String(), "node-2 at "+failed.Address()+" has stopped using its store")
 
 		require.NoError(t, sendOrder(t, c, adminIdentity, c.Node(1), failed.Address()))
 		requireRecovered(t, c, c.Node(1), c.Node(3), spare)
@@ -666,7 +666,7 @@ func TestRecovery_SparesExplainOutage(t *testing.T) {
 		client := d.connect()
 		time.Sleep(time.Second)
 		want := "the data of node-2, node-3, node-4 is lost or unreachable; no answer from " + silent.Address() + ".*someone must act"
-		for _, text := range []string{log.String(), spare.Status().Outage, client.Status().Outage, client.Available().Error()} {
+		for _, text := range []string{log.String(), spare.Status().Outage.String(), client.Status().Outage.String(), client.Available().Error()} {
 			require.Regexp(t, want, text)
 		}
 
@@ -676,7 +676,7 @@ func TestRecovery_SparesExplainOutage(t *testing.T) {
 		time.Sleep(4 * time.Second)
 		client = d.connect()
 		time.Sleep(time.Second)
-		require.Regexp(t, "no process has the data.*no answer from "+silent.Address(), client.Status().Outage)
+		require.Regexp(t, "no process has the data.*no answer from "+silent.Address(), client.Status().Outage.String())
 	})
 }
 

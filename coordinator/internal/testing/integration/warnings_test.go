@@ -1,8 +1,10 @@
 package integration
 
 import (
+	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -27,7 +29,7 @@ func diagnosisOf(pod *harness.Node) admin.Diagnosis {
 }
 
 func warningsOf(pod *harness.Node) string {
-	return strings.Join(admin.DescribeLocal(pod.Coordinator()).Warnings, "\n")
+	return fmt.Sprint(admin.DescribeLocal(pod.Coordinator()).Warnings)
 }
 
 // awaitHealth waits until every pod reports the given health.
@@ -155,12 +157,77 @@ func TestWarnings_NoneInLongRollout(t *testing.T) {
 	})
 }
 
-func TestWarnings_SoleEphemeralMemberWithSpare(t *testing.T) {
+func TestWarnings_SoleMemberWithSpare(t *testing.T) {
+	for _, storage := range []member.Storage{member.Ephemeral, member.Persistent} {
+		runInBubble(t, string(storage), func(t *testing.T) {
+			d := newDeployment(t)
+			pods := d.create(2, func(cfg *member.Config) {
+				cfg.Size = 1
+				cfg.Storage = storage
+			})
+			d.awaitHealth(time.Minute, admin.AtRisk)
+			require.Contains(t, warningsOf(pods[0]), "each rollout stops the locks")
+		})
+	}
+}
+
+func onVolume(cfg *member.Config) { cfg.Storage = member.Persistent }
+
+func TestWarnings_CommandAppliesSetting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
-		pods := d.create(2, func(cfg *member.Config) { cfg.Size = 1 })
+		first := d.create(1, onVolume, func(cfg *member.Config) { cfg.Size = 1 })[0]
+		d.awaitHealth(time.Minute, admin.Healthy)
+
+		t.Log("One pod becomes three.")
+		first.Kill()
+		first.Start(func(cfg *member.Config) { cfg.Size = 3 })
+		d.create(2, onVolume)
 		d.awaitHealth(time.Minute, admin.AtRisk)
-		require.Contains(t, warningsOf(pods[0]), "each rollout stops the locks")
+		require.Contains(t, diagnosisOf(first).NextStep, "`palisadectl member resize 3`")
+		require.NoError(t, admin.Resize(harness.Context(t), first.Coordinator(), 3))
+		d.awaitHealth(time.Minute, admin.Healthy)
+
+		t.Log("A rollout changes the other settings.")
+		for _, pod := range d.pods {
+			d.awaitHealth(time.Minute, admin.Healthy)
+			pod.Kill()
+			pod.Start(func(cfg *member.Config) {
+				cfg.Groups++
+				cfg.Replicas = 3
+				cfg.MaxTTL += time.Second
+			})
+		}
+		d.awaitHealth(time.Minute, admin.AtRisk)
+		require.Equal(t, 3, strings.Count(warningsOf(first), "`palisadectl recover --replace`"))
+		harness.Recover(t, first.Coordinator(), replace)
+		d.awaitHealth(time.Minute, admin.Healthy)
+	})
+}
+
+// Only one process finds the other cluster in its seeds, but an operator may ask any.
+func TestWarnings_SecondClusterIsUnsafeEverywhere(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDeployment(t)
+		old := d.create(4, onVolume)
+		d.requireSettled(3, time.Minute)
+		d.Network.SetLookup(func(ctx context.Context, from, host string) ([]string, error) {
+			isCaller := func(pod *harness.Node) bool { return pod.Address() == from }
+			if host == serviceHost && slices.ContainsFunc(old[1:], isCaller) {
+				return []string{hostOf(old[0])}, nil
+			}
+			return d.lookup(ctx, from, host)
+		})
+		d.listed.Clear()
+		d.create(3, onVolume)
+		d.awaitHealth(time.Minute, admin.Unsafe)
+		for range 120 {
+			time.Sleep(time.Second)
+			d.awaitHealth(0, admin.Unsafe)
+		}
+
+		d.kill(len(old))
+		d.awaitHealth(70*time.Second, admin.Healthy)
 	})
 }
 

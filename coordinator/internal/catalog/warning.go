@@ -1,0 +1,108 @@
+package catalog
+
+import (
+	"fmt"
+	"slices"
+)
+
+// A Warning describes a condition that needs an operator, although the cluster grants locks.
+type Warning struct {
+	Kind string `cbor:"1,keyasint,omitzero"` // one of WarningKinds
+	// The other fields are as in Diagnosis.
+	Problem  string `cbor:"2,keyasint,omitzero"`
+	Effect   string `cbor:"3,keyasint,omitzero"`
+	NextStep string `cbor:"4,keyasint,omitzero"`
+}
+
+// LogAttrs returns w as the attributes of a log record.
+func (w Warning) LogAttrs() []any {
+	return []any{"kind", w.Kind, "cause", w.Problem, "effect", w.Effect, "next_step", w.NextStep}
+}
+
+// WarningKinds lists every kind of warning. docs/runbooks.md describes them.
+var WarningKinds []string
+
+func defineKind(kind string) string {
+	WarningKinds = append(WarningKinds, kind)
+	return kind
+}
+
+// The kinds of warnings. Scripts and alerts depend on the values, so they must not change.
+var (
+	WarnSecondCluster          = defineKind("second_cluster")
+	WarnSharedZone             = defineKind("shared_zone")
+	WarnMissingZone            = defineKind("missing_zone")
+	WarnSettingNotApplied      = defineKind("setting_not_applied")
+	WarnSoleMember             = defineKind("sole_member")
+	WarnTooFewMembers          = defineKind("too_few_members")
+	WarnLowDisk                = defineKind("low_disk")
+	WarnStarved                = defineKind("starved")
+	WarnElectionTimeoutsDiffer = defineKind("election_timeouts_differ")
+	WarnBadPolicyFile          = defineKind("bad_policy_file")
+	WarnPoliciesDiffer         = defineKind("policies_differ")
+	WarnTokenCounterAhead      = defineKind("token_counter_ahead")
+	WarnSilentAddress          = defineKind("silent_address")
+	WarnUnlistedProcess        = defineKind("unlisted_process")
+	WarnUnresolvedSeed         = defineKind("unresolved_seed")
+	WarnFailedStore            = defineKind("failed_store")
+	WarnSettingsDiffer         = defineKind("settings_differ")
+	WarnTooFewProcesses        = defineKind("too_few_processes")
+	WarnManualRecovery         = defineKind("manual_recovery")
+)
+
+// secondClusterWarnings warns if any process reports another cluster of this name. Possibly only
+// one process has seeds that lead there, and an operator may ask any other.
+func (c *Catalog) secondClusterWarnings(reports Reports) []Warning {
+	for _, m := range slices.Concat(c.Members, c.spares(reports)) {
+		if w := reports[m.ID].SecondCluster; reports.Running(m) && w != nil {
+			return []Warning{*w}
+		}
+	}
+	return nil
+}
+
+// settingWarnings warns of each setting whose value in all processes is not the one in effect.
+//
+// It cannot know which of the two values the operator wants, so it gives the step for each:
+//
+//  1. An operator resizes a cluster from 3 to 5 members, and has yet to update Size.
+//  2. Another operator has set Size to 3 in a cluster of 5 members, and has yet to resize it.
+//  3. Both clusters look the same. A resize to 3 is right only for the second.
+func (c *Catalog) settingWarnings(reports Reports) (warnings []Warning) {
+	configured, ok := c.commonConfig(reports)
+	if !ok {
+		return nil
+	}
+	effective := c.config()
+	effective.MaxTTL = min(effective.MaxTTL, configured.MaxTTL) // each member enforces its own limit too
+
+	// A recovery can apply any setting, but a resize ends no lease.
+	resized := *c
+	canResize := resized.resize(configured.Size) == nil
+	for _, d := range configured.differences(effective) {
+		command := "`palisadectl recover --replace`, which ends all leases"
+		if d.field == "Size" && canResize {
+			command = fmt.Sprintf("`palisadectl member resize %[1]d` while at least %[1]d processes run", configured.Size)
+		}
+		warnings = append(warnings, Warning{
+			Kind:     WarnSettingNotApplied,
+			Problem:  fmt.Sprintf("%s is %v in all processes, but %v in the cluster", d.field, d.ours, d.theirs),
+			Effect:   fmt.Sprintf("the cluster still uses %v, and a recovery would use %v", d.theirs, d.ours),
+			NextStep: fmt.Sprintf("if you want %[1]v, run %[2]s; if you want %[3]v, set %[4]s=%[3]v in all processes", d.ours, command, d.theirs, d.variable),
+		})
+	}
+	return warnings
+}
+
+// commonConfig returns the configuration of all members and spares. It returns false if they
+// disagree, or if a member is not running, because a rollout may then be changing the values. A
+// RecoveryCheck warns if a disagreement lasts.
+func (c *Catalog) commonConfig(reports Reports) (config Bootstrap, ok bool) {
+	config = reports[c.Members[0].ID].Config
+	for _, m := range slices.Concat(c.Members, c.spares(reports)) {
+		if !reports.Running(m) || reports[m.ID].Config != config {
+			return Bootstrap{}, false
+		}
+	}
+	return config, config != Bootstrap{}
+}
