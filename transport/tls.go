@@ -22,6 +22,10 @@ import (
 // certificate has expired, has lost its CA or is no longer accepted by Mapper. Relative paths are
 // resolved at the first load, so a later change of the working directory has no effect. If the file
 // system blocks, handshakes wait for at most a second and then use the previous credentials.
+//
+// A process also keeps its previous certificate and roots, and logs a warning, while the new ones
+// have a fault that the previous ones do not: a certificate has expired or is not valid yet, a key
+// usage is missing, or the roots reject the process's own certificate.
 type TLS struct {
 	// CAFile is the path of the trusted CA certificates in PEM format. During a CA
 	// rotation, it should contain both the old and the new CA.

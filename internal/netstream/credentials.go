@@ -73,48 +73,90 @@ func (c *credentials) sameChain(other *credentials) bool {
 	return slices.EqualFunc(c.pair.Certificate, other.pair.Certificate, bytes.Equal)
 }
 
-func notYetValid(cert *x509.Certificate) bool { return time.Now().Before(cert.NotBefore) }
-
-// trusts reports whether chain is valid now under the roots of c.
-func (c *credentials) trusts(chain []*x509.Certificate) bool {
-	_, err := c.verify(chain, x509.ExtKeyUsageAny)
-	return err == nil
-}
-
-// postdated reports whether c's own chain needs a certificate that is not valid yet.
-func (c *credentials) postdated() bool {
-	return slices.ContainsFunc(chainInUse(c.chain, c.rootList), notYetValid) && !c.trusts(c.chain)
-}
-
-// replaceWith returns the credentials to use when c is in use and next has been read. That is next,
-// except that a part which is not valid yet does not replace one that is.
+// checkReplacement returns an error if next must not replace c, the credentials in use. The rule is
+// that next must pass each check that c passes now. The process needs the given key usages.
 //
-// Suppose that the clock of a CA is two minutes ahead. If the process used a rotated certificate at
-// once, its peers would reject it for that long. Other changes of the roots take effect regardless,
-// so that a CA can be added or withdrawn meanwhile. A result other than next has no file
-// timestamps, so each later check reads the files and decides again.
-func (c *credentials) replaceWith(next *credentials) (*credentials, error) {
-	use := transport.Credentials{Certificate: next.pair, Roots: slices.Clone(next.rootList)}
-	keepChain := next.postdated() && !c.postdated() && time.Now().Before(c.expiry.Certificate)
-	var needed []*x509.Certificate
-	if keepChain {
-		use.Certificate = c.pair
-		if !next.trusts(c.chain) { // the CA changes too, and the peers also keep their old certificates
-			needed = chainInUse(c.chain, c.rootList)
+// Suppose that the members share their files, and someone installs an expired certificate or the
+// wrong CA file. If the members used those, they would all reject each other within a minute. The
+// same would happen for two minutes after a rotation, if the clock of the CA is that far ahead.
+//
+// A check that c fails too is skipped. A process may trust only the CA of its peers and not its own
+// issuer, or its clock may be wrong, and it must still be able to rotate its certificate.
+func (c *credentials) checkReplacement(next *credentials, usages []x509.ExtKeyUsage) error {
+	checks := []func(*credentials) error{
+		(*credentials).checkValidity,
+		func(c *credentials) error { return c.checkUsages(usages) },
+		func(c *credentials) error { return c.checkTrusted(usages) },
+	}
+	for _, root := range next.rootList {
+		checks = append(checks, func(c *credentials) error { return c.checkRootValidity(root) })
+	}
+	for _, check := range checks {
+		if err := check(next); err != nil && check(c) == nil {
+			return err
 		}
 	}
+	return nil
+}
+
+// checkPeriod returns an error unless cert is in its validity period. Unlike the error of package
+// x509, it omits the current time, so that the reloader can tell that it has already logged it.
+func checkPeriod(cert *x509.Certificate) error {
+	switch now := time.Now(); {
+	case now.Before(cert.NotBefore):
+		return fmt.Errorf("certificate %q is not valid until %s", cert.Subject, cert.NotBefore.Format(time.RFC3339))
+	case now.After(cert.NotAfter):
+		return fmt.Errorf("certificate %q has expired at %s", cert.Subject, cert.NotAfter.Format(time.RFC3339))
+	}
+	return nil
+}
+
+// checkValidity returns an error if c's own chain needs a certificate that has expired or is not
+// valid yet.
+func (c *credentials) checkValidity() error {
+	if _, err := c.verify(c.chain, x509.ExtKeyUsageAny); err == nil {
+		return nil // possibly through another root than that of chainInUse
+	}
+	for _, cert := range chainInUse(c.chain, c.rootList) {
+		if err := checkPeriod(cert); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkUsages returns an error unless c's own certificate allows all usages.
+func (c *credentials) checkUsages(usages []x509.ExtKeyUsage) error {
+	allowed := c.pair.Leaf.ExtKeyUsage
+	if len(allowed) == 0 || slices.Contains(allowed, x509.ExtKeyUsageAny) {
+		return nil
+	}
+	for _, usage := range usages {
+		if !slices.Contains(allowed, usage) {
+			return errors.New("certificate lacks an extended key usage; every process needs clientAuth, and members also need serverAuth")
+		}
+	}
+	return nil
+}
+
+// checkTrusted returns an error if a peer with the roots of c would reject c's own chain.
+func (c *credentials) checkTrusted(usages []x509.ExtKeyUsage) error {
+	for _, usage := range usages {
+		if _, err := c.verify(c.chain, usage); err != nil {
+			return fmt.Errorf("the trusted CAs reject this process's own certificate: %w; while you change the CA, trust both the old and the new one", err)
+		}
+	}
+	return nil
+}
+
+// checkRootValidity returns an error unless c has a root with the key of ca that is valid now.
+func (c *credentials) checkRootValidity(ca *x509.Certificate) error {
 	for _, root := range c.rootList {
-		awaitsRotation := slices.ContainsFunc(next.rootList, func(rotated *x509.Certificate) bool {
-			return notYetValid(rotated) && bytes.Equal(rotated.RawSubjectPublicKeyInfo, root.RawSubjectPublicKeyInfo)
-		})
-		if (awaitsRotation || slices.Contains(needed, root)) && !slices.ContainsFunc(use.Roots, root.Equal) {
-			use.Roots = append(use.Roots, root)
+		if bytes.Equal(root.RawSubjectPublicKeyInfo, ca.RawSubjectPublicKeyInfo) && checkPeriod(root) == nil {
+			return nil
 		}
 	}
-	if !keepChain && len(use.Roots) == len(next.rootList) {
-		return next, nil
-	}
-	return newCredentials(use)
+	return fmt.Errorf("CA %q has expired or is not valid yet", ca.Subject)
 }
 
 // The notice periods begin after cert-manager (at 2/3 of the lifetime) and SPIRE (at 1/2, and

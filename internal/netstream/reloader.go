@@ -59,8 +59,6 @@ type reloader struct {
 	// checked is when the last finished check for new credentials began. It is stored after the
 	// result of that check, and is never nil.
 	checked atomic.Pointer[time.Time]
-	// postponed is what was last logged as not valid yet. Only the running check uses it.
-	postponed *credentials
 
 	mu          sync.Mutex
 	fetched     time.Time     // start of the last check for new credentials
@@ -192,24 +190,26 @@ func sameFile(a, b fs.FileInfo) bool {
 	return os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
 }
 
-// readChanged reads the credentials and, if they have changed, checks their identity.
+// readChanged reads the credentials and, if they have changed, checks that they may replace the
+// current ones. Each call reads rejected credentials again, so they are used once they are valid.
 func (r *reloader) readChanged() (*credentials, error) {
+	current := r.current.Load()
 	next, err := r.read(r.ctx)
-	if err != nil || next.equal(r.current.Load()) {
+	if err != nil || next.equal(current) {
 		return next, err
 	}
-	// This calls a method of the private key, which may be the application's.
-	usable, err := call(r.ctx, r.reads, readTimeout, func(context.Context) (*credentials, error) {
-		return r.current.Load().replaceWith(next)
-	})
-	if err != nil {
+	if err := r.checkSelf(r.ctx, next); err != nil {
 		return nil, err
 	}
-	if usable != next && (r.postponed == nil || !r.postponed.equal(next)) {
-		r.postponed = next
-		r.logger.Warn("transport: new certificate or CA is not valid yet; using the previous one until then")
+	return next, current.checkReplacement(next, r.usages())
+}
+
+// usages returns the extended key usages that the certificate of this process needs.
+func (r *reloader) usages() []x509.ExtKeyUsage {
+	if r.self.Node == 0 {
+		return []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	}
-	return usable, r.checkSelf(r.ctx, usable)
+	return []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}
 }
 
 // updateLocked applies the result of readChanged.
@@ -236,12 +236,8 @@ func (r *reloader) useLocked(c *credentials) {
 	r.current.Store(c)
 	r.nextWarning = time.Time{}
 	r.warnLocked()
-	allows := func(usage x509.ExtKeyUsage) bool {
-		usages := c.pair.Leaf.ExtKeyUsage
-		return len(usages) == 0 || slices.Contains(usages, usage) || slices.Contains(usages, x509.ExtKeyUsageAny)
-	}
-	if !allows(x509.ExtKeyUsageClientAuth) || r.self.Node != 0 && !allows(x509.ExtKeyUsageServerAuth) {
-		r.logger.Warn("transport: certificate lacks an extended key usage; every process needs clientAuth, and members also need serverAuth")
+	if err := c.checkUsages(r.usages()); err != nil {
+		r.logger.Warn("transport: peers will reject the certificate", "err", err)
 	}
 }
 
@@ -366,6 +362,9 @@ func (r *reloader) checkSelf(ctx context.Context, c *credentials) error {
 func (r *reloader) localChains(c *credentials) ([][]*x509.Certificate, error) {
 	if !hasCustomMapper(r.cfg) {
 		return [][]*x509.Certificate{c.chain}, nil
+	}
+	if err := c.checkValidity(); err != nil {
+		return nil, err // the text of verify's error would change every second, and be logged each time
 	}
 	return c.verify(c.chain, x509.ExtKeyUsageAny)
 }

@@ -29,7 +29,7 @@ const (
 	expiringMessage = "transport: certificate or CA expires soon; rotate it"
 )
 
-// testReloader is the reloader of dialerID, and its log.
+// testReloader is a reloader and its log.
 type testReloader struct {
 	*netstream.Reloader
 	log *testutil.Buffer
@@ -37,8 +37,13 @@ type testReloader struct {
 
 func newReloader(t *testing.T, config transport.TLS) testReloader {
 	t.Helper()
+	return newReloaderOf(t, dialerID, config)
+}
+
+func newReloaderOf(t *testing.T, id transport.Identity, config transport.TLS) testReloader {
+	t.Helper()
 	log := &testutil.Buffer{}
-	r, err := netstream.LoadCredentials(t.Context(), config, dialerID, slog.New(slog.NewTextHandler(log, nil)))
+	r, err := netstream.LoadCredentials(t.Context(), config, id, slog.New(slog.NewTextHandler(log, nil)))
 	require.NoError(t, err)
 	return testReloader{r, log}
 }
@@ -227,6 +232,30 @@ func TestReloader_KeepsCertificateUntilNewOneIsValid(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The process has its own certificate from another CA than its peers.
+func TestReloader_KeepsPeersCAUntilRenewalIsValid(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		key, _, err := certs.NewKey()
+		require.NoError(t, err)
+		own := newChain(t, dialerID, day, day, day)
+		withRootValidIn := func(delay time.Duration) transport.Credentials {
+			peer := newEditedChain(t, listenerID, [3]time.Duration{day, day, day}, func(_ int, ca *certs.CA) {
+				ca.Key = key
+				ca.Certificate.NotBefore = time.Now().Add(delay)
+			})
+			return transport.Credentials{Certificate: own.Certificate, Roots: peer.Roots}
+		}
+		source := newChangingSource(withRootValidIn(0))
+		r := newReloader(t, transport.TLS{Source: source})
+		source.set(withRootValidIn(2 * time.Minute))
+		for _, want := range []int{0, 1} {
+			time.Sleep(time.Minute)
+			r.Serial()
+			require.Equal(t, want, r.logged(reloadedMessage))
+		}
+	})
 }
 
 // withFailingKey returns c with a key that calls block and then fails.

@@ -2,6 +2,8 @@ package netstream_test
 
 import (
 	"bytes"
+	"crypto/x509"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,6 +19,7 @@ import (
 )
 
 const (
+	reloadedMessage     = "transport: reloaded TLS credentials"
 	reloadFailedMessage = "transport: failed to reload TLS credentials; keeping the previous ones"
 	expiredMessage      = "transport: certificate is expired or not yet valid; peers will reject it"
 )
@@ -201,6 +204,89 @@ func TestCredentials_InvalidFiles(t *testing.T) {
 	}
 }
 
+func TestCredentials_KeepsWorkingOnes(t *testing.T) {
+	for _, id := range []transport.Identity{dialerID, clientID} {
+		for _, c := range []struct {
+			mistake    string
+			separateCA bool // the process trusts only the CA of its peers
+			wantErr    string
+		}{
+			{"expired", false, "has expired"},
+			{"expired", true, "has expired"},
+			{"key usage", false, "extended key usage"},
+			{"key usage", true, "extended key usage"},
+			{"other cluster", false, "wrong cluster"},
+			{"other issuer", false, "trusted CAs reject"},
+			{"other CA file", false, "trusted CAs reject"},
+		} {
+			t.Run(fmt.Sprintf("%v, %s, separate CA %v", id, c.mistake, c.separateCA), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					ca, other, dir := tlstest.NewCA(t), tlstest.NewCA(t), t.TempDir()
+					trusted := ca
+					if c.separateCA {
+						trusted = other
+					}
+					files := ca.Issue(t, dir, expiring(id), trusted)
+					r := newReloaderOf(t, id, files)
+					serial, expiry := r.Serial(), r.Expiry()
+
+					spec := certSpecOf(id)
+					switch c.mistake {
+					case "expired":
+						spec.NotAfter = time.Now().Add(-time.Second)
+						ca.Issue(t, dir, spec, trusted)
+					case "key usage":
+						spec.Usages = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
+						ca.Issue(t, dir, spec, trusted)
+					case "other cluster":
+						spec.Cluster = "search"
+						ca.Issue(t, dir, spec, trusted)
+					case "other issuer":
+						other.Issue(t, dir, spec, trusted)
+					case "other CA file":
+						copyOver(t, other.Issue(t, t.TempDir(), spec).CAFile, files.CAFile)
+					}
+					for range 3 {
+						time.Sleep(lifetime / 4)
+						require.Equal(t, serial, r.Serial())
+					}
+					require.Equal(t, expiry, r.Expiry())
+					require.Zero(t, r.logged(reloadedMessage))
+					require.Equal(t, 1, r.logged(reloadFailedMessage))
+					require.Contains(t, r.log.String(), c.wantErr)
+
+					// The mistake is corrected only after the certificate in use has expired.
+					time.Sleep(lifetime)
+					r.Serial()
+					ca.Issue(t, dir, certSpecOf(id), trusted)
+					require.Equal(t, newReloaderOf(t, id, files).Serial(), r.Serial())
+				})
+			})
+		}
+	}
+}
+
+// The steps are those of "Withdrawing a certificate" in docs/security.md.
+func TestCredentials_ChangeOfCA(t *testing.T) {
+	files := tlstest.NewCA(t).Issue(t, t.TempDir(), memberSpec)
+	next := tlstest.NewCA(t).Issue(t, t.TempDir(), memberSpec)
+	r := newReloader(t, files)
+	reloads := func() int {
+		r.Serial()
+		return r.logged(reloadedMessage)
+	}
+	newCA, err := os.ReadFile(next.CAFile)
+	require.NoError(t, err)
+	editFile("CAFile", func(text []byte) []byte { return append(text, newCA...) })(t, nil, files)
+	require.Equal(t, 1, reloads())
+	copyOver(t, next.CertFile, files.CertFile)
+	require.Equal(t, 1, reloads(), "the key is still the old one")
+	copyOver(t, next.KeyFile, files.KeyFile)
+	require.Equal(t, 2, reloads())
+	copyOver(t, next.CAFile, files.CAFile)
+	require.Equal(t, 3, reloads())
+}
+
 func TestCredentials_WarnsWhenExpired(t *testing.T) {
 	ca := tlstest.NewCA(t)
 	expired := memberSpec
@@ -251,9 +337,9 @@ func TestTLS_ReloadOnDialAndAccept(t *testing.T) {
 		dialer := n.dialer(usingTLS(n.ca.Issue(t, dialerDir, certSpecOf(dialerID))))
 		require.NoError(t, dialer.dialError(t, listenerAddress))
 
-		second.Issue(t, listenerDir, certSpecOf(listenerID), n.ca)
+		second.Issue(t, listenerDir, certSpecOf(listenerID), n.ca, second)
 		requireRejectedError(t, dialer.dialError(t, listenerAddress), netstream.CodeCertificate, "unknown authority")
-		n.ca.Issue(t, dialerDir, certSpecOf(dialerID), second)
+		n.ca.Issue(t, dialerDir, certSpecOf(dialerID), n.ca, second)
 		require.NoError(t, dialer.dialError(t, listenerAddress))
 	})
 }
