@@ -343,3 +343,10 @@ func TestMoveLeader_IsNotUndone(t *testing.T) {
 		}
 	})
 }
+
+func TestNew_IgnoresEnvironment(t *testing.T) {
+	t.Setenv("PALISADE_SEEDS", "ledger:7400")
+	synctest.Test(t, func(t *testing.T) {
+		require.NoError(t, locktest.New(t, 1).Node(1).Coordinator().Available())
+	})
+}

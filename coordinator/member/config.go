@@ -73,7 +73,8 @@ type Config struct {
 	// production would reject is still an error.
 	//
 	// Open logs a warning. It fails if Dir, Storage, Seeds, TLS, an address or a Size above 1 is
-	// set.
+	// set. It also fails if the environment describes a deployed member, with PALISADE_DIR,
+	// PALISADE_STORAGE, PALISADE_SEEDS, PALISADE_LISTEN or PALISADE_ADVERTISE.
 	Development bool
 
 	// Dir is the data directory, which should be on a local disk. Open creates it if necessary and

@@ -40,6 +40,31 @@ func checkDevelopmentEnv(env *setting.Env) {
 	}
 }
 
+// checkEnvironment returns an error if c runs alone, but the environment describes a deployment.
+// Suppose that a program still sets Development in its code, and is deployed three times with
+// PALISADE_SEEDS. Nothing would read that variable, and all three processes would pass their probes
+// and grant the same key.
+//
+// Only variables of members count, because a developer's shell may have those of palisadectl.
+func (c Config) checkEnvironment() error {
+	env := setting.Environment()
+	var cause string
+	var ignored []string
+	switch {
+	case c.Development:
+		cause = "Development is set"
+		ignored = env.NamesOfSet(setting.Dir, setting.Storage, setting.MemberSeeds, setting.Listen, setting.Advertise)
+	case c.Size == 1 && !c.hasSeeds():
+		cause = "Size is 1 without Seeds"
+		ignored = env.NamesOfSet(setting.MemberSeeds)
+	}
+	if len(ignored) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%s, so locks would exclude no other process, but the environment describes a deployment: "+
+		"get the Config from member.ConfigFromEnv, or unset %s to run alone", cause, strings.Join(ignored, ", "))
+}
+
 func rejectInDevelopment(check *setting.Checker, s setting.Setting) {
 	check.Addf("%v and %v are both set: unset the first in production, or the second for development", setting.Development, s)
 }

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"context"
 	"os"
 	"testing"
 	"time"
@@ -39,4 +40,32 @@ func TestDevelopment_StartsEmptyWithLongTTL(t *testing.T) {
 	_, lease := start(1)
 	require.Greater(t, lease.Token(), abandoned.Token(), "the database keeps its fences")
 	start(2) // the directory of a running member stays
+}
+
+func TestOpen_RefusesToRunAloneInDeployment(t *testing.T) {
+	const palisadectlEnv = "ENDPOINTS=ledger:7400|CLUSTER=ledger|CACERT=ca.pem|CERT=admin.pem|KEY=admin.key"
+	t.Setenv("TMPDIR", t.TempDir())
+	development := Config{Development: true}
+	single := Config{Dir: t.TempDir(), Size: 1}
+	for _, c := range []struct {
+		cfg     Config
+		env     string
+		wantErr string
+	}{
+		{development, "DIR=/data|STORAGE=persistent|SEEDS=ledger:7400", "PALISADE_DIR, PALISADE_STORAGE, PALISADE_SEEDS"},
+		{development, "DIR=/data|SIZE=1", "PALISADE_DIR"},
+		{development, palisadectlEnv, ""},
+		{single, "SEEDS=ledger:7400", "PALISADE_SEEDS"},
+		{single, "DIR=/data|SIZE=1|" + palisadectlEnv, ""},
+	} {
+		setEnv(t, c.env)
+		err := Run(t.Context(), c.cfg, func(context.Context, *coordinator.Coordinator) error { return nil })
+		if c.wantErr == "" {
+			require.NoError(t, err, c.env)
+			continue
+		}
+		require.ErrorIs(t, err, coordinator.ErrInvalid, c.env)
+		require.ErrorContains(t, err, c.wantErr)
+		require.ErrorContains(t, err, "member.ConfigFromEnv")
+	}
 }
