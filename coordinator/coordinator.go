@@ -43,7 +43,7 @@ type Coordinator struct {
 	seeds    []string            // nil on a member
 	current  atomic.Pointer[clusterView]
 	opened   clock.Instant
-	started  atomic.Bool // see Ready
+	ready    atomic.Bool // see Ready
 	stopping atomic.Bool // set by beginHandover
 	counters counters
 	events   *dispatcher

@@ -263,12 +263,12 @@ func (v *clusterView) failing() bool {
 	return v.c.recovering() || slices.ContainsFunc(v.groups, (*group).failing)
 }
 
-// failing is like clusterView.failing for one group. A route is also not ready before its first
+// failing is like clusterView.failing for one group. A route is also unavailable before its first
 // check, which says nothing about the group.
 func (g *group) failing() bool {
 	justOpened := g.c.now().Sub(g.c.opened) < g.c.electionTimeout()
 	unchecked := justOpened || !g.route.Active() || g.route.Connecting()
-	unreachable := !unchecked && !g.route.Status().Ready
+	unreachable := !unchecked && !g.route.Status().Available
 	return g.renewalFailing.Load() || unreachable
 }
 

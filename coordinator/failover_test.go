@@ -10,6 +10,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 )
 
 // Work that a crashed holder started may still be running, so a restart must not
@@ -49,7 +50,7 @@ func TestFailover_BlackHoledLinkToLeader(t *testing.T) {
 		harness.RequireHeld(t, lease)
 		harness.Release(t, n.Acquire(t, "{key}other"))
 		require.Equal(t, lease.Token(), n.Inspect(t, "key").Holder.Token)
-		require.NoError(t, n.Coordinator().Available())
+		require.NoError(t, testcluster.CheckCaughtUp(n.Coordinator()))
 		require.NotContains(t, []int{n.ID(), leader}, int(n.GroupStatus("key").Via))
 		require.NotZero(t, n.Status().MemberSwitches)
 

@@ -68,7 +68,7 @@ func (c *Coordinator) checkStorage() error {
 		return nil
 	}
 	for _, g := range c.view().knownGroups() {
-		if !g.route.Status().Ready {
+		if !g.route.Status().Available {
 			return fmt.Errorf("%w; restart this process, because group %d has no quorum without it", err, g.id)
 		}
 	}
@@ -90,14 +90,8 @@ var (
 // [ErrClosed], or [ErrPermissionDenied] on a client whose tenant is denied, or [ErrInvalid] if
 // the cluster does not allow the process's TTL. Available does not block.
 //
-// On a member, Available also says whether the member counts towards the quorum. After Open,
-// and after the member has discarded its data, Available fails until the cluster has accepted
-// the data directory, the replicas of any previous directory are removed, and the member's
-// own replicas vote and have caught up. The error says what remains; it is Status.Member.Err
-// if that is set. There is no time limit. Lag or rebalancing after that does not make Available fail.
-//
-// For the same reason, Available fails with Status.Member.StorageErr, although the process can still
-// take locks through the other members. WaitAvailable succeeds then.
+// A member is available through the others while it is catching up, is not admitted, or has failed
+// storage. Status.Member reports those conditions.
 //
 // Available fails until a client first connects. It tolerates a normal failover, and
 // fails once a group has been unreachable for 3 election timeouts (at least 1
@@ -107,17 +101,33 @@ var (
 // Without a quorum, Available fails in every process. For a readiness probe, use
 // [Coordinator.Ready] instead.
 func (c *Coordinator) Available() error {
-	if err := c.checkAvailable(); err != nil {
+	if err := c.checkAvailable(c.explainUnavailable); err != nil {
 		return &Error{"Available", "", OutcomeNotApplied, err}
 	}
 	return nil
 }
 
-func (c *Coordinator) checkAvailable() error { return c.availability(c.unavailable) }
+// explainUnavailable is like unavailable, but also says why the replicas of a member do not vote.
+func (c *Coordinator) explainUnavailable(cause error) error {
+	err := c.unavailable(cause)
+	health := c.health()
+	if own := cmp.Or(health.StorageErr, catchUpError(health)); own != nil {
+		return fmt.Errorf("%w; this node: %w", err, own)
+	}
+	return err
+}
 
-// availability returns why the process is unavailable, or nil. It passes the causes that the state of
-// the peers may account for through explain.
-func (c *Coordinator) availability(explain func(cause error) error) error {
+// catchUpError returns MemberStatus.CatchUpErr.
+func catchUpError(health protocol.Health) error {
+	if health.StorageErr != nil || health.MemberErr != nil {
+		return nil
+	}
+	return health.CatchUpErr
+}
+
+// checkAvailable returns why the process cannot take locks, or nil. It passes the causes that the
+// state of the peers may account for through explain.
+func (c *Coordinator) checkAvailable(explain func(cause error) error) error {
 	if err := c.closedErr(); err != nil {
 		return err
 	}
@@ -127,13 +137,6 @@ func (c *Coordinator) availability(explain func(cause error) error) error {
 	}
 	if !v.router.Connected() {
 		return explain(errNotConnected)
-	}
-	health := c.health()
-	if health.StorageErr != nil {
-		return health.StorageErr
-	}
-	if health.MemberErr != nil {
-		return health.MemberErr
 	}
 	if c.recovering() {
 		return explain(errNotGranting)
@@ -145,12 +148,9 @@ func (c *Coordinator) availability(explain func(cause error) error) error {
 		if err := g.checkAccepting(); err != nil {
 			return err
 		}
-		if !g.route.Status().Ready {
-			return fmt.Errorf("group %d: %w", g.id, explain(c.noRouteError(g, health.Peers)))
+		if !g.route.Status().Available {
+			return fmt.Errorf("group %d: %w", g.id, explain(c.noRouteError(g, c.health().Peers)))
 		}
-	}
-	if health.CatchUpErr != nil {
-		return explain(health.CatchUpErr)
 	}
 	return c.checkTTL()
 }
@@ -172,23 +172,42 @@ func (c *Coordinator) noRouteError(g *group, peers []protocol.Peer) error {
 	return fmt.Errorf("%w with %d of %d voters: see `palisadectl status`", errNoQuorum, status.Running, len(status.Voters))
 }
 
-// WaitAvailable blocks until this process can take locks in every group. Unlike Available,
-// it contacts a quorum on every call. A new cluster becomes ready only after all
-// its members have started; afterwards a majority of each group is enough. After a
-// recovery, WaitAvailable also blocks for the recovery wait. A spare takes locks through the members.
+// WaitAvailable blocks until this process can take locks in every group, and so until
+// [Coordinator.Available] returns nil. Unlike Available, it contacts a quorum on every call. A new
+// cluster becomes available only after all its members have started; afterwards a majority of each
+// group is enough. After a recovery, WaitAvailable also blocks for the recovery wait.
 //
-// WaitAvailable does not wait until a member's store has been accepted or its replicas have caught up,
-// because the member takes locks through the others meanwhile. Available can therefore still
-// fail after WaitAvailable has returned.
+// WaitAvailable does not wait until a member is admitted or has caught up, because the member takes
+// locks through the others meanwhile, as a spare does. [Coordinator.Ready] can thus still fail.
 //
 // If the deadline of ctx passes in an outage, the error wraps [ErrUnavailable] and names any
 // members that are unreachable or rejected the handshake. WaitAvailable fails without waiting for ctx
-// if the members are low on disk space, after a fatal error, or if the seeds have rejected this
-// client.
+// if the members are low on disk space, after a fatal error, if the seeds have rejected this
+// client, or if the cluster does not allow the process's TTL.
 func (c *Coordinator) WaitAvailable(ctx context.Context) error {
 	if err := checkContext(ctx, "WaitAvailable"); err != nil {
 		return err
 	}
+	for {
+		if err := c.contactQuorums(ctx); err != nil {
+			return &Error{"WaitAvailable", "", OutcomeNotApplied, err}
+		}
+		// The first group may have failed while the last was awaited. The responses may also have
+		// been the first news of a recovery, or of low disk space.
+		err := c.checkAvailable(c.explainUnavailable)
+		switch {
+		case err == nil:
+			return nil
+		case !errors.Is(err, ErrUnavailable):
+			return &Error{"WaitAvailable", "", OutcomeNotApplied, err}
+		case !wait.Sleep(ctx, c.pollInterval()):
+			return &Error{"WaitAvailable", "", OutcomeNotApplied, fmt.Errorf("%w: %w", contextError(ctx), err)}
+		}
+	}
+}
+
+// contactQuorums blocks until any recovery wait has ended, and a quorum of each group has answered.
+func (c *Coordinator) contactQuorums(ctx context.Context) error {
 	var g *group
 	err := c.read(ctx, func(ctx context.Context, v *clusterView) error {
 		for c.recovering() {
@@ -206,13 +225,10 @@ func (c *Coordinator) WaitAvailable(ctx context.Context) error {
 		}
 		return nil
 	})
-	switch {
-	case err == nil:
-		return nil
-	case g != nil:
-		err = fmt.Errorf("group %d: %w", g.id, err)
+	if err != nil && g != nil {
+		return fmt.Errorf("group %d: %w", g.id, err)
 	}
-	return &Error{"WaitAvailable", "", OutcomeNotApplied, err}
+	return err
 }
 
 // pollsPerElection is how often WaitAvailable and WaitReconciled check for progress, per election

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// startupGrace is how long a process may be unready after its start without a warning.
+	// startupGrace is how long a process may wait for the cluster without a warning.
 	startupGrace = 3 * time.Second
 	// electionGrace replaces startupGrace while nothing is wrong with the process or its peers. The
 	// first election begins only when the last member has started, and may need several rounds.
@@ -30,24 +30,24 @@ const (
 // Ready returns nil once a rollout may go on to the next process. Use it as the readiness probe
 // of a service; package observe serves it as /readyz. It does not block.
 //
-// A member has started when its own replicas vote and have caught up, however long that takes. It
+// A member is ready when its own replicas vote and have caught up, however long that takes. It
 // also waits while a group replaces a lost voter, unless it has restarted as a voter of that group.
-// A spare has started when the members have reached it at its advertised address and none is
+// A spare is ready when the members have reached it at its advertised address and none is
 // waiting to be replaced, and a client when it has connected. The cluster must also allow the
 // process's TTL.
 //
 // The seeds of a member or a spare must also resolve, and lead to that process and to others. A new
 // process therefore waits for any DNS cache.
 //
-// A process also starts if it has evidence that the cluster is down, so that a fix can be deployed
+// A process is also ready with evidence that the cluster is down, so that a fix can be deployed
 // during an outage. Such evidence is that most members refuse connections, or that a process which
-// has started cannot reach them either. That takes about 5 election timeouts, or 30 if the members
-// answer but commit nothing. Time alone never suffices: a process does not start while its own
+// is ready cannot reach them either. That takes about 5 election timeouts, or 30 if the members
+// answer but commit nothing. Time alone never suffices: a process is not ready while its own
 // seeds, certificate or network may be what keeps it from the cluster, so the rollout of such a
 // mistake stops. A few mistakes, such as a wrong port, look exactly like an outage and do not stop
 // their rollout; see "A rollout during an outage" in docs/operations.md.
 //
-// Until the process has started, the error says what it waits for. Afterwards Ready fails only
+// Until the process is ready, the error says what it waits for. Afterwards Ready fails only
 // with [ErrClosed], once the process begins to stop. Unlike [Coordinator.Available], it thus keeps a
 // service reachable while the cluster has no quorum. Do not use it as a startup probe, which would
 // kill a member that needs long to catch up.
@@ -55,15 +55,15 @@ func (c *Coordinator) Ready() error {
 	if c.stopping.Load() {
 		return &Error{"Ready", "", OutcomeNotApplied, cmp.Or(c.closedErr(), ErrClosed)}
 	}
-	if err := cmp.Or(c.closedErr(), c.checkStarted()); err != nil {
+	if err := cmp.Or(c.closedErr(), c.checkReady()); err != nil {
 		return &Error{"Ready", "", OutcomeNotApplied, err}
 	}
 	return nil
 }
 
-// checkStarted returns what the start waits for. Once it has returned nil, it always does.
-func (c *Coordinator) checkStarted() error {
-	if c.started.Load() {
+// checkReady returns why the process is not ready. Once it has returned nil, it always does.
+func (c *Coordinator) checkReady() error {
+	if c.ready.Load() {
 		return nil
 	}
 	health := c.health()
@@ -83,15 +83,15 @@ func (c *Coordinator) checkStarted() error {
 	if err := c.checkTTL(); err != nil {
 		return err
 	}
-	c.setStarted()
+	c.setReady()
 	return nil
 }
 
-// setStarted makes checkStarted succeed from now on.
-func (c *Coordinator) setStarted() {
-	c.started.Store(true)
+// setReady makes checkReady succeed from now on.
+func (c *Coordinator) setReady() {
+	c.ready.Store(true)
 	if c.host != nil {
-		c.host.SetStarted()
+		c.host.SetReady()
 	}
 }
 
@@ -113,34 +113,36 @@ func (c *Coordinator) checkTTL() error {
 	return fmt.Errorf("%w: %w", ErrInvalid, err)
 }
 
-// watchStartup logs what the process waits for, until it has started and is ready, or stops. It
-// also lets the process start if its cluster is down.
+// watchStartup logs what the process waits for, until it is ready and available, or stops. It
+// also makes the process ready if its cluster is down.
 //
 // Open and Connect do not wait for other processes, and Acquire waits without a time limit. Without
 // these records, a program whose peers are down or misconfigured would just hang. The components
-// that lose a peer later log that themselves, so a ready process needs no timer here.
+// that lose a peer later log that themselves, so no timer is needed afterwards.
 func (c *Coordinator) watchStartup() {
 	start := time.Now()
 	nextWarning := start
 	var interval time.Duration // 0 until the first warning
 	for delay := startupGrace; wait.Sleep(c.accepting, delay); delay = startupPollInterval {
-		if c.checkStarted() != nil && c.health().FoundDown {
-			c.logger.Warn("reporting the process as started, because the cluster is down; a rollout will go on")
-			c.setStarted()
+		if c.checkReady() != nil && c.health().FoundDown {
+			c.logger.Warn("reporting the process as ready, because the cluster is down; a rollout will go on")
+			c.setReady()
 		}
 
+		// A member is available through the others before it votes. If it became ready then, a
+		// rollout would stop a second voter.
+		err := c.checkAvailable(func(cause error) error { return cause })
 		health := c.health()
-		err := c.availability(func(cause error) error { return cause })
-		err = cmp.Or(err, health.SeedsErr)
+		err = cmp.Or(err, health.StorageErr, health.MemberErr, health.CatchUpErr, health.SeedsErr)
 		waited := time.Since(start).Round(time.Second)
 		switch {
 		case errors.Is(err, ErrClosed):
 			return
 		case err == nil:
-			c.setStarted()
+			c.setReady()
 			if interval > 0 {
 				// This is a warning so that it appears wherever the others did.
-				c.logger.Warn("no longer waiting for the cluster; ready", "waited", waited)
+				c.logger.Warn("no longer waiting for the cluster; available", "waited", waited)
 			}
 			return
 		case time.Now().Before(nextWarning):

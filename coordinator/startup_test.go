@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/memnet"
@@ -27,8 +28,8 @@ import (
 )
 
 const (
-	waitingMessage = "waiting for the cluster"
-	readyMessage   = "no longer waiting for the cluster; ready"
+	waitingMessage   = "waiting for the cluster"
+	availableMessage = "no longer waiting for the cluster; available"
 
 	firstWarningBy = 3*time.Second + time.Millisecond
 )
@@ -64,13 +65,13 @@ func (l *startupLog) firstWarning(t *testing.T) startupRecord {
 	return found[0]
 }
 
-// requireEnd checks that the end of the wait is logged once c is ready, and nothing after it.
+// requireEnd checks that the end of the wait is logged once c has caught up, and nothing after it.
 func (l *startupLog) requireEnd(t *testing.T, c *coordinator.Coordinator) {
 	t.Helper()
-	require.Eventually(t, func() bool { return c.Available() == nil }, time.Minute, 100*time.Millisecond)
+	require.Eventually(t, func() bool { return testcluster.CheckCaughtUp(c) == nil }, time.Minute, 100*time.Millisecond)
 	time.Sleep(time.Second)
-	require.Equal(t, []startupRecord{{Level: "WARN", Msg: readyMessage}}, l.records(t, readyMessage))
-	_, after, _ := strings.Cut(l.String(), readyMessage)
+	require.Equal(t, []startupRecord{{Level: "WARN", Msg: availableMessage}}, l.records(t, availableMessage))
+	_, after, _ := strings.Cut(l.String(), availableMessage)
 	require.NotContains(t, after, waitingMessage)
 }
 
@@ -239,6 +240,8 @@ func TestReady_FailsWithTTLThatClusterRefuses(t *testing.T) {
 			err := n.Coordinator().Ready()
 			assert.ErrorIs(t, err, coordinator.ErrInvalid, "node %d", n.ID())
 			assert.ErrorContains(t, err, "palisadectl recover --replace", "node %d", n.ID())
+			assert.ErrorIs(t, n.Coordinator().Available(), coordinator.ErrInvalid, "node %d", n.ID())
+			assert.ErrorIs(t, n.Coordinator().WaitAvailable(t.Context()), coordinator.ErrInvalid, "node %d", n.ID())
 		}
 	})
 }

@@ -99,6 +99,12 @@ type MemberStatus struct {
 	// fails when it is time to restart the process.
 	StorageErr error
 
+	// CatchUpErr says what the node waits for after its start, or after it has discarded its data.
+	// A member waits until its replicas vote and have caught up, and a spare until the members have
+	// reached it; see [Coordinator.Ready]. The node can take locks through other members meanwhile.
+	// Later lag or rebalancing does not set CatchUpErr. It is nil while Err or StorageErr is set.
+	CatchUpErr error
+
 	// DiskErr wraps ErrDiskSpace while this member is low on disk space.
 	DiskErr error
 	// DiskFreeBytes is the free space for the data directory, sampled at least once
@@ -212,6 +218,7 @@ func (c *Coordinator) Status() Status {
 			Err:            marshalable(health.MemberErr),
 			DiskErr:        marshalable(c.host.Accepting()),
 			StorageErr:     marshalable(health.StorageErr),
+			CatchUpErr:     marshalable(catchUpError(health)),
 			DiskFreeBytes:  health.DiskFreeBytes,
 			Slow:           health.Slow,
 			Clients:        health.Clients,

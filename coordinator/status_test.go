@@ -11,6 +11,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 )
 
 func TestStatus(t *testing.T) {
@@ -80,9 +81,7 @@ func TestHealth_UnavailableWhileIsolated(t *testing.T) {
 		t.Run(state, func(t *testing.T) {
 			forEachRole(t, func(t *testing.T, r role) {
 				c, n := r.setup(t, 3)
-				// setup calls only WaitAvailable, which can return before a member's replicas have
-				// caught up.
-				c.WaitFor(t, func() bool { return n.Coordinator().Available() == nil })
+				c.WaitFor(t, func() bool { return testcluster.CheckCaughtUp(n.Coordinator()) == nil })
 				for _, peer := range c.Nodes() {
 					c.BlackHole(n.ID(), peer.ID())
 					c.BlackHole(peer.ID(), n.ID())
@@ -102,7 +101,7 @@ func TestHealth_UnavailableWhileIsolated(t *testing.T) {
 				require.NoError(t, co.Live())
 
 				c.Heal()
-				c.WaitFor(t, func() bool { return co.Available() == nil })
+				c.WaitFor(t, func() bool { return testcluster.CheckCaughtUp(co) == nil })
 			})
 		})
 	}

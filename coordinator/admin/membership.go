@@ -58,7 +58,7 @@ func RemoveMember(ctx context.Context, c *coordinator.Coordinator, id coordinato
 //     timeouts.
 //
 // Each of the member's groups must have a quorum without it. While repair is off, only
-// [RemoveMember] replaces a member, even one that is stopping. No new spare counts as started while
+// [RemoveMember] replaces a member, even one that is stopping. No new spare counts as ready while
 // a member is down or stopping, so turn repair on for a rollout on ephemeral storage. [Resize]
 // still works, and the replica moves that have begun continue. [Describe] reports the setting and
 // the repairs.

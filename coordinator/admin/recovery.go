@@ -69,7 +69,7 @@ type RecoveryPlan struct {
 }
 
 // PlanRecovery asks the processes for their states, and returns a plan for them. It changes
-// nothing. c is a member, or a client with an admin certificate, and need not be ready.
+// nothing. c is a member, or a client with an admin certificate, and need not be available.
 // PlanRecovery asks at c's seeds, and at every address that a process finds in its own. It waits
 // about 5 seconds for those that do not respond.
 //

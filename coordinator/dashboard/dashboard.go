@@ -18,8 +18,8 @@
 // keys, and no membership.
 //
 // The top of the overview shows the errors of [coordinator.Coordinator.Available] and
-// [coordinator.Coordinator.Live]. A member adds the diagnosis of palisadectl status, from its own
-// view of the cluster.
+// [coordinator.Coordinator.Live]. A member adds what keeps its replicas from voting, and the
+// diagnosis of palisadectl status, from its own view of the cluster.
 //
 // Anyone who can reach the handler can see keys and request IDs. Use
 // [Options.Authorize] to restrict access.

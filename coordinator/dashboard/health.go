@@ -20,7 +20,7 @@ type health struct {
 	member coordinator.MemberStatus // zero on a client
 	done   bool                     // the Coordinator has closed or stopped
 
-	readyErr, liveErr error
+	availableErr, liveErr error
 	// unavailable lists the groups in which no member has served this process for about three
 	// election timeouts.
 	unavailable []int
@@ -32,11 +32,11 @@ type health struct {
 // readHealth does not block.
 func readHealth(a *attachment) health {
 	h := health{
-		readyErr:    a.node.Available(),
-		liveErr:     a.node.Live(),
-		unavailable: bridge.AdminOf(a.node).UnavailableGroups(),
-		status:      a.node.Status(),
-		done:        a.done(),
+		availableErr: a.node.Available(),
+		liveErr:      a.node.Live(),
+		unavailable:  bridge.AdminOf(a.node).UnavailableGroups(),
+		status:       a.node.Status(),
+		done:         a.done(),
 	}
 	if h.status.Member != nil {
 		h.member = *h.status.Member
@@ -47,10 +47,12 @@ func readHealth(a *attachment) health {
 	return h
 }
 
-// problems returns the errors of the probes.
+// problems returns the errors of Available and Live. If the process is available, it includes what
+// keeps its own replicas from voting, which is otherwise a part of the first error.
 func (h health) problems() []string {
 	problems := []string{}
-	for _, err := range []error{h.readyErr, h.liveErr} {
+	first := cmp.Or(h.availableErr, h.member.StorageErr, h.member.Err, h.member.CatchUpErr)
+	for _, err := range []error{first, h.liveErr} {
 		if err != nil {
 			problems = append(problems, err.Error())
 		}

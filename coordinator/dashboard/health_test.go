@@ -59,9 +59,12 @@ func TestHealth_NoQuorum(t *testing.T) {
 
 func TestHealth_ShowsEachSource(t *testing.T) {
 	for want, change := range map[string]func(*health){
-		"not ready":    func(h *health) { h.readyErr = errors.New("not ready") },
-		"not live":     func(h *health) { h.liveErr = errors.New("not live") },
-		"Last resort:": func(h *health) { h.cluster.Groups[0].Running = 1 },
+		"not available": func(h *health) { h.availableErr = errors.New("not available") },
+		"not live":      func(h *health) { h.liveErr = errors.New("not live") },
+		"I/O error":     func(h *health) { h.member.StorageErr = errors.New("I/O error") },
+		"not admitted":  func(h *health) { h.member.Err = errors.New("not admitted") },
+		"catching up":   func(h *health) { h.member.CatchUpErr = errors.New("catching up") },
+		"Last resort:":  func(h *health) { h.cluster.Groups[0].Running = 1 },
 		"Effect:</strong> every group has a quorum, but": func(h *health) { h.cluster.Groups[0].Running = 2 },
 		"Next step:</strong> remedy":                     func(h *health) { h.cluster.Warnings = []string{"problem; effect: cost; next step: remedy"} },
 		"The cluster is at risk": func(h *health) {

@@ -58,7 +58,7 @@ type nodeView struct {
 	Requests int     `json:"requests"`
 	Clients  int     `json:"clients"` // connected to this member
 	DiskFree uint64  `json:"disk_free_bytes,omitempty"`
-	// Problems has the errors of Coordinator.Available and Coordinator.Live.
+	// Problems has the errors of Coordinator.Available, Status.Member and Coordinator.Live.
 	Problems []string `json:"problems"`
 }
 

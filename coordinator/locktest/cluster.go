@@ -50,7 +50,7 @@ type Cluster struct {
 }
 
 // New starts a cluster of 1, or 3 to 64, members in temporary directories. It blocks until
-// [coordinator.Coordinator.Available] succeeds on every member, and fails the test if that takes more
+// every member is available, votes and has caught up, and fails the test if that takes more
 // than two minutes. Call it in a [testing/synctest] bubble to run the cluster in virtual time.
 //
 // When the test ends, the cluster kills its remaining nodes. The test fails if a
@@ -167,13 +167,13 @@ func (c *Cluster) open() {
 	ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
 	defer cancel()
 	if err := c.WaitAvailable(ctx); err != nil {
-		c.t.Fatalf("locktest: cluster not ready: %v", err)
+		c.t.Fatalf("locktest: cluster not available: %v", err)
 	}
 	// WaitAvailable also succeeds for a member that takes locks through the others because its own
 	// replicas are still starting. A test that then checked the member's readiness probe would fail
 	// by chance.
 	for _, n := range c.nodes {
-		if err := n.waitUntil(ctx, (*coordinator.Coordinator).Available); err != nil {
+		if err := n.waitUntil(ctx, testcluster.CheckCaughtUp); err != nil {
 			c.t.Fatalf("%v", err)
 		}
 	}

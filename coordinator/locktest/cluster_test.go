@@ -18,6 +18,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -53,7 +54,7 @@ func TestNew(t *testing.T) {
 				require.Equal(t, i, c.Node(i).ID())
 				require.True(t, c.Node(i).Running())
 				require.DirExists(t, c.Node(i).Dir())
-				require.NoError(t, c.Node(i).Coordinator().Available())
+				require.NoError(t, testcluster.CheckCaughtUp(c.Node(i).Coordinator()))
 			}
 			lease, err := c.Node(nodes).Coordinator().Acquire(testContext(t), "key")
 			require.NoError(t, err)

@@ -91,7 +91,7 @@ func (n *Node) Coordinator() *coordinator.Coordinator {
 // until Restart.
 func (n *Node) Running() bool { return n.current() != nil }
 
-// WaitAvailable calls [coordinator.Coordinator.WaitAvailable]. A member can become ready
+// WaitAvailable calls [coordinator.Coordinator.WaitAvailable]. A member can be available
 // through another member, so WaitAvailable also blocks until its own replicas have
 // applied every entry that was committed before the call, and until it uses them
 // again unless it is low on disk space.
@@ -115,7 +115,7 @@ func (n *Node) WaitAvailable(ctx context.Context) error {
 // ctx.Err() and says what is missing.
 func (n *Node) WaitVoter(ctx context.Context) error {
 	return n.waitUntil(ctx, func(c *coordinator.Coordinator) error {
-		if err := c.Available(); err != nil {
+		if err := testcluster.CheckCaughtUp(c); err != nil {
 			return err
 		}
 		self := coordinator.NodeID(n.id)

@@ -207,7 +207,7 @@ type Config struct {
 	PolicyFile string
 
 	// Logger receives log records from Raft, storage and the transport. While the node
-	// is not ready after its start, Logger gets a warning that says what it waits for: first after
+	// is not both ready and available after its start, Logger gets a warning with the cause: after
 	// 3 seconds, or 10 if all peers are reachable, and eventually once a minute.
 	//
 	// If Logger is nil, warnings and errors go to slog.Default(). To disable logging, use

@@ -193,7 +193,7 @@ var (
 
 	// ErrStorageFailed means that a running member has stopped its replicas, because of an I/O
 	// error, a deleted or corrupt file, or a panic in the state machine or the Raft library. It
-	// appears in Status.Member.StorageErr and in the result of Available, together with the cause.
+	// appears in Status.Member.StorageErr, together with the cause.
 	//
 	// The process keeps its leases and continues through the other members, and its data is kept.
 	// The replicas run again after the process is restarted. Coordinator.Live fails when that is

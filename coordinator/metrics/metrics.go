@@ -276,6 +276,7 @@ var (
 	groupTraffic   = desc("group_traffic_total", "Grants, waits, expiries and revocations of all processes. Every replica reports the whole group.", "cluster_id", "group", "event")
 	peerReachable  = desc("peer_reachable", "Whether the last check of the peer succeeded (1 or 0).", "peer")
 	diskFree       = desc("disk_free_bytes", "Free space on the data directory's file system.")
+	catchingUp     = desc("catching_up", "Whether this member or spare still waits to be admitted or to catch up (1 or 0).")
 	storageFailed  = desc("storage_failed", "Whether this member has stopped its replicas after a storage failure (1 or 0).")
 	storesReplaced = desc("member_stores_replaced_total", "Times that this process stopped using its store and continued with an empty one.")
 	slow           = desc("member_slow", "Whether this member avoids leadership because it is much slower than its peers (1 or 0).")
@@ -312,7 +313,7 @@ var (
 
 	statusDescs = []*prometheus.Desc{
 		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupDelays, groupQueue, groupTraffic,
-		peerReachable, diskFree, storageFailed, storesReplaced, slow, up, stopped, droppedLogs,
+		peerReachable, diskFree, catchingUp, storageFailed, storesReplaced, slow, up, stopped, droppedLogs,
 		isClient, isSpare, available, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
 		repairEnabled, repairs, warnings,
@@ -354,6 +355,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	cluster := admin.DescribeLocal(s.node)
 	gauge(clients, float64(status.Member.Clients))
 	gauge(diskFree, float64(status.Member.DiskFreeBytes))
+	gauge(catchingUp, boolToFloat(status.Member.Err != nil || status.Member.CatchUpErr != nil))
 	gauge(storageFailed, boolToFloat(status.Member.StorageErr != nil))
 	total(storesReplaced, status.Member.StoresReplaced)
 	gauge(slow, boolToFloat(status.Member.Slow))

@@ -341,7 +341,7 @@ func TestMetrics_Membership(t *testing.T) {
 		c.Node(3).Restart()
 		_, err := c.Node(3).Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)
-		for name := range await(3, map[string]float64{"admitted": 0, "needs_replacement": 1}) {
+		for name := range await(3, map[string]float64{"admitted": 0, "needs_replacement": 1, "available": 1, "catching_up": 1}) {
 			require.NotRegexp(t, "^group_", name, "the node hosts no group")
 		}
 		await(1, map[string]float64{"group_voters 1": 3, "group_spare_voters 1": 0, "membership_pending_steps": 0, "auto_repair_enabled": 0, "auto_repairs_total replace": 0})
@@ -386,7 +386,7 @@ func TestMetrics_SpareAndHandover(t *testing.T) {
 		c.AddNode(func(cfg *member.Config) { cfg.Observers = append(cfg.Observers, m) })
 		time.Sleep(time.Minute)
 		values := scrape(t, m)
-		require.Subset(t, values, map[string]float64{"is_spare": 1, "available": 1, "needs_replacement": 0, "storage_failed": 0})
+		require.Subset(t, values, map[string]float64{"is_spare": 1, "available": 1, "catching_up": 0, "needs_replacement": 0, "storage_failed": 0})
 		for name := range values {
 			require.NotRegexp(t, "^(group|peer)_", name)
 		}

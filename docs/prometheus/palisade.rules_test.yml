@@ -210,6 +210,28 @@ tests:
               summary: In w, 1 processes cannot take locks.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocessunavailable
 
+  - name: PalisadeMemberCatchingUp
+    interval: 1m
+    input_series: # b catches up in time
+      - series: palisade_catching_up{job="w", instance="a"}
+        values: 1x9
+      - series: palisade_available{job="w", instance="a"}
+        values: 1x9
+      - series: palisade_catching_up{job="w", instance="b"}
+        values: 1x3 0x5
+      - series: palisade_available{job="w", instance="b"}
+        values: 1x9
+    alert_rule_test:
+      - alertname: PalisadeMemberCatchingUp
+        eval_time: 4m
+      - alertname: PalisadeMemberCatchingUp
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: w, instance: a, severity: critical}
+            exp_annotations:
+              summary: Process a has not been admitted, or has not caught up.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademembercatchingup
+
   - name: PalisadeMemberRelayed
     interval: 1m
     input_series: # both groups switch at 10m

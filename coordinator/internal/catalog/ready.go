@@ -41,7 +41,7 @@ func (c *Catalog) ReadyProblem(node NodeID, store StoreID) string {
 	return ""
 }
 
-// VoterProblem names a changing group that a process must wait for before it counts as started, or
+// VoterProblem names a changing group that a process must wait for before it counts as ready, or
 // returns "". A member that has restarted passes its store, and a spare or a new member passes "".
 //
 // A process waits for a group that has too few running voters. Otherwise:
@@ -60,7 +60,7 @@ func (c *Catalog) ReadyProblem(node NodeID, store StoreID) string {
 // Otherwise:
 //
 //  1. A hands over to D, which is promoted. A is killed before its removal.
-//  2. Three voters run, so the new process counts as started, and the rollout kills B.
+//  2. Three voters run, so the new process counts as ready, and the rollout kills B.
 //  3. C and D are two of four voters, and can never remove A.
 func (c *Catalog) VoterProblem(restarted StoreID, reports Reports) string {
 	runs := func(r Replica) bool { return reports[r.ID.Node()].Store == r.Store }

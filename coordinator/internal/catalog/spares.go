@@ -310,10 +310,10 @@ func (c *Catalog) sizeWarnings(reports Reports) []string {
 }
 
 // SpareProblem explains why the cluster is about to need a spare, or returns "". A spare does not
-// count as started until then. Otherwise:
+// count as ready until then. Otherwise:
 //
 //  1. A rollout stops A before it starts A's successor, D. B and C have a quorum.
-//  2. D counts as started while it is a spare, so the rollout kills B.
+//  2. D counts as ready while it is a spare, so the rollout kills B.
 //  3. D has not replaced A yet, and now never can.
 //
 // The same happens if the cluster has chosen another spare than D, and that does not vote yet.

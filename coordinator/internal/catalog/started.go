@@ -15,7 +15,7 @@ import (
 //  2. The timer ends, and the rollout stops a member, which has no successor.
 //  3. After the second member, the cluster that the process could not find is really down.
 //
-// So a process starts without a quorum only on evidence that the others have none either.
+// So a process is ready without a quorum only on evidence that the others have none either.
 
 // The numbers of election timeouts for which the rounds must agree that a cluster is down.
 const (
@@ -31,10 +31,10 @@ const (
 // A StartCheck is the result of Round.CheckStart.
 type StartCheck struct {
 	// SeedsErr says what is wrong with the seeds of the process. Unless it is nil, a quorum does
-	// not suffice for the process to start.
+	// not suffice for the process to be ready.
 	SeedsErr error
 	// DownAfter is positive if the cluster is down, for a reason outside the process. The process
-	// starts once all its rounds have found that for this long.
+	// is ready once all its rounds have found that for this long.
 	DownAfter time.Duration
 }
 
@@ -46,8 +46,8 @@ func (r Round) CheckStart(previous string, unavailable func(error) bool) StartCh
 
 	// A process that has reached itself at its seeds has a valid certificate, and can be found.
 	reached := count(r.Lookup.Addresses, r.leadsToAsker)
-	// A StatefulSet with the policy OrderedReady creates its second pod only when the first has
-	// started, so the seeds cannot lead to any other yet. A process with a catalog would find a
+	// A StatefulSet with the policy OrderedReady creates its second pod only when the first is
+	// ready, so the seeds cannot lead to any other yet. A process with a catalog would find a
 	// running cluster through that, and one with an empty volume is taken to be part of a first
 	// deployment.
 	firstDeployment := !self.Report.Ephemeral && len(r.Lookup.Unresolved) == 0
@@ -91,7 +91,7 @@ const unlistedAdvice = "if this lasts for more than a minute, check Seeds, " +
 //
 // That matters even with a quorum. A member that restarts with its store finds its peers through
 // the catalog, so a misspelled seed would show only when all addresses change at once. And seeds
-// that omit a process until it has started are unsafe:
+// that omit a process until it is ready are unsafe:
 //
 //  1. The machines of two members are cut off. Their pods count as unready, and leave the seeds.
 //  2. The third member and two new pods make complete rounds, and recover the cluster.
@@ -135,10 +135,10 @@ func (r Round) checkUnresolved() error {
 		return nil
 	}
 	for _, seed := range sortedSet(r.Lookup.Unresolved) {
-		// If another process has started and cannot resolve it either, this release is not the
+		// If another process is ready and cannot resolve it either, this release is not the
 		// cause.
 		shared := r.any(func(a Answer) bool {
-			return a.Node != self.Node && a.Started && slices.Contains(a.Lookup.Unresolved, seed)
+			return a.Node != self.Node && a.Ready && slices.Contains(a.Lookup.Unresolved, seed)
 		})
 		if !shared {
 			return fmt.Errorf("cannot resolve the seed %s: %s", seed, unlistedAdvice)
@@ -158,9 +158,9 @@ func (r Round) isDown(c *Catalog, unexplained int) (elections int, down bool) {
 		}
 		reports[a.Node] = a.Report
 		connected = append(connected, a.Report.Connected...)
-		// The settings of a process that has started are known to work. If it has lost a voter too,
+		// The settings of a process that is ready are known to work. If it has lost a voter too,
 		// as when a machine dies, the asker is not the cause.
-		if a.Started {
+		if a.Ready {
 			unexplained = 0
 		}
 	}

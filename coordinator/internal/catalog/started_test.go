@@ -44,7 +44,7 @@ func TestCheckStart(t *testing.T) {
 			a := &r.Answers[len(r.Answers)-1]
 			replica := ReplicaReport{ID: ReplicaID(node), Term: term}
 			a.Report.Replicas = map[statemachine.GroupID]ReplicaReport{1: replica, 2: replica}
-			a.Started = true
+			a.Ready = true
 			term = 0
 		}
 	}
@@ -53,7 +53,7 @@ func TestCheckStart(t *testing.T) {
 		r.Answers = nil
 		r.Lookup = Lookup{}
 		run(0, 1)
-		r.Answers[0].Started = false
+		r.Answers[0].Ready = false
 		r.Answers[0].Report.Ephemeral = false
 	}
 
@@ -80,10 +80,10 @@ func TestCheckStart(t *testing.T) {
 			r.Answers[0].Report.Ephemeral = false
 			r.Lookup.Unresolved = typo
 		}},
-		"only itself has started with the seed": {unresolved, func() {
+		"only itself is ready with the seed": {unresolved, func() {
 			r.Lookup.Unresolved = typo
 			r.Answers[0].Lookup = r.Lookup
-			r.Answers[0].Started = true
+			r.Answers[0].Ready = true
 		}},
 		"one seed fails everywhere, and the others omit it": {unlisted, func() {
 			r.Lookup = Lookup{Unresolved: typo}
@@ -121,7 +121,7 @@ func TestCheckStart(t *testing.T) {
 		}},
 		"the same by a member of its own release": {needsQuorum, func() {
 			run(0, 1)
-			r.Answers[1].Started = false
+			r.Answers[1].Ready = false
 			fail(timeout, 2, 3)
 		}},
 		"firewall refuses it, and not the follower": {needsQuorum, func() {
@@ -163,7 +163,7 @@ func TestCheckStart(t *testing.T) {
 		"a seed for each member, and one is gone": {needsQuorum, func() {
 			restart()
 			run(1, 2)
-			r.Answers[1].Started = false
+			r.Answers[1].Ready = false
 			r.Lookup.Unresolved = typo
 		}},
 		"second seed misspelled while a member is down": {unresolved, func() {

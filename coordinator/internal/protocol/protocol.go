@@ -135,8 +135,8 @@ type Host interface {
 	// Holders returns the holders of the claimed keys. The result may be stale.
 	Holders(statemachine.GroupID, []statemachine.Claim) []statemachine.Holder
 
-	// SetStarted records that the process has let its rollout go on. It does not block.
-	SetStarted()
+	// SetReady records that the process has let its rollout go on. It does not block.
+	SetReady()
 	// BeginHandover asks the cluster to replace this node, whose process is stopping. It does not
 	// block.
 	BeginHandover()
@@ -367,7 +367,7 @@ type Health struct {
 	Peers          []Peer // sorted by ID
 
 	SeedsErr  error // see catalog.StartCheck
-	FoundDown bool  // the process has evidence that the cluster is down, and may start without it
+	FoundDown bool  // the process has evidence that the cluster is down, and is ready without it
 }
 
 // Peer is the result of the last attempt to connect to a member.

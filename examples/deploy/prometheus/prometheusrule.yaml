@@ -86,15 +86,25 @@ spec:
             runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenometrics
 
         # Blocked acquires keep waiting, so they do not trigger PalisadeUnavailable.
-        # The offset ignores processes that have just started. A member whose storage has failed still takes locks.
+        # The offset ignores processes that have just started.
         - alert: PalisadeProcessUnavailable
-          expr: count by (job) (palisade_available == 0 and palisade_up == 1 and palisade_available offset 2m == 0 unless palisade_storage_failed == 1)
+          expr: count by (job) (palisade_available == 0 and palisade_up == 1 and palisade_available offset 2m == 0)
           for: 3m
           labels:
             severity: critical
           annotations:
             summary: In {{ $labels.job }}, {{ $value }} processes cannot take locks.
             runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocessunavailable
+
+        # PalisadeProcessUnavailable covers a member that cannot take locks either.
+        - alert: PalisadeMemberCatchingUp
+          expr: palisade_catching_up == 1 and palisade_available == 1
+          for: 5m
+          labels:
+            severity: critical
+          annotations:
+            summary: Process {{ $labels.instance }} has not been admitted, or has not caught up.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademembercatchingup
 
         # The delay allows a restarted replica to catch up.
         - alert: PalisadeMemberRelayed

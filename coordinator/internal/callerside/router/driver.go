@@ -46,8 +46,8 @@ func (rt *Route) run() {
 		} else if standby := rt.r.conns([]statemachine.NodeID{a.use}); len(standby) > 0 {
 			rt.use(target{standby[0], a.use})
 		}
-		if a.unready {
-			rt.setReady(false)
+		if a.unavailable {
+			rt.setAvailable(false)
 		}
 		if a.stopChecks {
 			checks.cancel()
@@ -158,12 +158,12 @@ func (rt *Route) checkUntilPassed(ctx context.Context, id statemachine.NodeID, r
 	}
 }
 
-// useReplacement switches a ready route from an expiring connection to the one that has replaced
+// useReplacement switches an available route from an expiring connection to the one that replaced
 // it. Otherwise the selector would take the member for failed, and at each rotation of certificates
 // every client's events and renewals would wait for a search.
 func (rt *Route) useReplacement() {
 	old, ok := rt.current.Load().Member.(*remote.Conn)
-	if !ok || !old.Expiring() || !rt.ready.Load() {
+	if !ok || !old.Expiring() || !rt.available.Load() {
 		return
 	}
 	if conns := rt.r.conns([]statemachine.NodeID{old.Node}); len(conns) > 0 && conns[0] != old {
@@ -184,12 +184,12 @@ func (rt *Route) use(t target) {
 		old.Detach(rt.Group)
 		if wasLocal && rt.canUseLocal() {
 			rt.r.cfg.Logger.Warn("local replica cannot serve requests; using another member", "group", rt.Group, "member", rt.Label(t.node))
-		} else if rt.ready.Load() {
+		} else if rt.available.Load() {
 			rt.r.cfg.Logger.Info("switched member", "group", rt.Group, "member", rt.Label(t.node))
 		}
 		defer rt.r.cfg.OnChange()
 	}
-	rt.setReady(true)
+	rt.setAvailable(true)
 }
 
 // Label names a member for people. It takes no lock, so a Sink may call it.

@@ -15,7 +15,7 @@ import (
 // otherCluster is a cluster that has this process's cluster name, but another ID.
 type otherCluster struct {
 	id    catalog.ClusterID
-	since time.Time // its first answer with a quorum since a route was last ready; see Route.setReady
+	since time.Time // its first answer with a quorum since a route was last available; see Route.setAvailable
 }
 
 // shouldFollow reports whether the process should leave its cluster for the one at the other end of
@@ -30,7 +30,7 @@ type otherCluster struct {
 //  3. If the client followed that one, it would be granted keys that others hold in the first.
 //
 // So a client waits until its leases have ended, and the other cluster has answered with a quorum
-// for one TTL in which no route to its own was ready.
+// for one TTL in which no route to its own was available.
 //
 // A member follows its host instead, so that the two never disagree; see catalog.Decider. Only one
 // whose replicas have stopped moves to a later generation by itself.
@@ -42,7 +42,7 @@ func (r *Router) shouldFollow(ctx context.Context, conn *remote.Conn) bool {
 	if r.cfg.Local != nil || !r.hasQuorum(ctx, conn) {
 		return false
 	}
-	if slices.ContainsFunc(r.routes, func(rt *Route) bool { return rt.ready.Load() }) {
+	if slices.ContainsFunc(r.routes, func(rt *Route) bool { return rt.available.Load() }) {
 		return false
 	}
 	other := r.other.Load()

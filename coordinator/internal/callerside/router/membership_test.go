@@ -73,7 +73,7 @@ func TestRouter_FollowsHigherGenerationAtOnce(t *testing.T) {
 				next.Close()
 				f.Fatalf("moved from generation 1 to generation %d", generation)
 			}
-			equal(f, "ready", f.route().Status().Ready, false)
+			equal(f, "available", f.route().Status().Available, false)
 			equal(f, "members and seeds", len(f.router.Peers()), 6)
 			for _, p := range f.router.Peers() {
 				f.is(p.Err, protocol.ErrClusterChanged)
@@ -245,7 +245,7 @@ func TestRouter_DialsOnlyNeededMembers(t *testing.T) {
 		rt := f.router.routes[30-1]
 		rt.Propose(session.Send{})
 		sleep(0)
-		equal(f, "ready on a replica", rt.Status().Ready && rt.stable(rt.Status().Via), true)
+		equal(f, "available on a replica", rt.Status().Available && rt.stable(rt.Status().Via), true)
 		equal(f, "resends", f.sinks[30-1].resends.Load(), 1)
 		sleep(time.Minute)
 		equal(f, "dials", f.dials.Load(), 3)

@@ -27,9 +27,9 @@ type Route struct {
 	sink Sink
 	wake chan struct{} // causes a step of the selector
 
-	current  atomic.Pointer[selection]
-	ready    atomic.Bool // see Status.Ready
-	switches atomic.Uint64
+	current   atomic.Pointer[selection]
+	available atomic.Bool // see Status.Available
+	switches  atomic.Uint64
 
 	mu       sync.Mutex
 	selector selector
@@ -96,9 +96,9 @@ type Status struct {
 	Via      statemachine.NodeID // the member in use
 	Index    statemachine.Index  // highest index seen
 	Switches uint64              // changes of member or connection
-	// Ready is false until a member has passed a check, and while none has passed for
+	// Available is false until a member has passed a check, and while none has passed for
 	// protocol.ResponseTimeout.
-	Ready bool
+	Available bool
 }
 
 // Status returns the state of the route. It is zero until the route is active.
@@ -113,7 +113,7 @@ func (rt *Route) Status() Status {
 		Via:        rt.current.Load().node,
 		Index:      rt.index,
 		Switches:   rt.switches.Load(),
-		Ready:      rt.ready.Load(),
+		Available:  rt.available.Load(),
 	}
 }
 
@@ -211,7 +211,7 @@ func (rt *Route) Query(ctx context.Context, q protocol.Query) (result protocol.R
 	})
 	err = cmp.Or(err, deniedError(result))
 	if err == nil && q.Linearizable {
-		rt.setReady(true)
+		rt.setAvailable(true)
 	}
 	return result, err
 }
@@ -310,11 +310,11 @@ func (rt *Route) query(ctx context.Context, t target, q protocol.Query) (protoco
 	return result, err
 }
 
-func (rt *Route) setReady(ready bool) {
-	if ready {
+func (rt *Route) setAvailable(available bool) {
+	if available {
 		rt.r.other.Store(nil)
 	}
-	if rt.ready.Swap(ready) != ready {
+	if rt.available.Swap(available) != available {
 		rt.r.cfg.OnChange()
 	}
 }

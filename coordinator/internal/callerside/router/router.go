@@ -82,7 +82,7 @@ type Config struct {
 
 	// NewSink is called once for each group, in order, before Connected becomes true.
 	NewSink func(protocol.Cluster, *Route) Sink
-	// OnChange is called when a route switches members or changes its readiness.
+	// OnChange is called when a route switches members or changes its availability.
 	OnChange func()
 	// OnFatal is called on a client if the cluster has lost committed entries. A member continues
 	// with the Router that Next returns instead, because its replicas must keep running.
@@ -770,7 +770,7 @@ func isOverload(err error) bool {
 // When a leader crashes, every client searches at once and finds that member missing. If that
 // sent them all to the seeds, the surviving members would face a burst of handshakes during the
 // election. Connections to a majority of a group are enough for a search, because a majority
-// includes a member of any quorum. Only a route that is no longer ready needs every member.
+// includes a member of any quorum. Only a route that is no longer available needs every member.
 func (r *Router) hasEnough() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -784,7 +784,7 @@ func (r *Router) hasEnough() bool {
 			continue
 		}
 		hasMajority := len(hosts)-missing >= catalog.Quorum(len(hosts))
-		if !rt.ready.Load() || (rt.state() == stateSearching && !hasMajority) {
+		if !rt.available.Load() || (rt.state() == stateSearching && !hasMajority) {
 			return false
 		}
 	}

@@ -209,13 +209,13 @@ func (f *fixture) route() *Route {
 // retry makes a proposal as a session does after a timeout.
 func (f *fixture) retry() { f.route().Propose(session.Send{Timeout: election, Retry: true}) }
 
-// serving checks that the route is ready, commits a proposal and delivers its events.
+// serving checks that the route is available, commits a proposal and delivers its events.
 // It returns the member in use.
 func (f *fixture) serving() sm.NodeID {
 	f.Helper()
 	sleep(0)
 	s := f.route().Status()
-	equal(f, "ready", s.Ready, true)
+	equal(f, "available", s.Available, true)
 	f.route().Propose(session.Send{Timeout: election}) // the first call opens session 1
 	sleep(0)
 	f.batch++
@@ -544,23 +544,23 @@ func TestRoute_LowDiskOfSoleMemberEnds(t *testing.T) {
 	})
 }
 
-func TestRoute_Readiness(t *testing.T) {
+func TestRoute_Availability(t *testing.T) {
 	runBoth(t, func(f *fixture) {
 		f.router.routes[1].SetWaiting(true, false)
 		timeout, changes := protocol.ResponseTimeout(election), f.changes.Load()
 		f.lagAll(timeout + election)
 		f.SetLeader(0)
 		sleep(timeout - 1)
-		equal(f, "ready during an election", f.route().Status().Ready, true)
+		equal(f, "available during an election", f.route().Status().Available, true)
 		sleep(1)
-		equal(f, "ready", f.route().Status().Ready, false)
+		equal(f, "available", f.route().Status().Available, false)
 		equal(f, "changes", f.changes.Load(), changes+int64(f.Config.Groups))
 
 		_, err := f.route().Query(f.Context(), protocol.Query{Linearizable: true})
 		f.is(err, nil)
-		equal(f, "ready after a slow read", f.route().Status().Ready, true)
+		equal(f, "available after a slow read", f.route().Status().Available, true)
 		sleep(timeout + election)
-		equal(f, "ready while checks still fail", f.route().Status().Ready, false)
+		equal(f, "available while checks still fail", f.route().Status().Available, false)
 
 		f.lagAll(0)
 		f.SetLeader(1)

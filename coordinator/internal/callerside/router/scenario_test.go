@@ -102,7 +102,7 @@ func (s *scenario) step() {
 	}
 	s.printIf(a.use != 0, "use", a.use)
 	s.printIf(s.selector.state != s.printed, []string{"inactive", "steady", "deferred", "searching", "returning"}[s.selector.state])
-	s.printIf(a.unready, "not ready")
+	s.printIf(a.unavailable, "unavailable")
 	s.printIf(len(a.check) > 0, "check", a.check)
 	s.printIf(len(a.standbys) > 0, "dial one of", a.standbys)
 	s.printIf(a.dialSeeds, "dial seeds")

@@ -72,13 +72,13 @@ type view struct {
 
 // actions is the result of a step. The driver performs them in this order.
 type actions struct {
-	use        statemachine.NodeID   // switch to this member, which has passed or is a standby, unless it is 0
-	unready    bool                  // no member has passed for protocol.ResponseTimeout
-	stopChecks bool                  // cancel all checks, and drop their results
-	check      []statemachine.NodeID // check each of these until it passes, and then call passed
-	standbys   []statemachine.NodeID // dial these in turn, until one is connected
-	dialSeeds  bool
-	next       time.Time // when to step again; zero if only an input can change anything
+	use         statemachine.NodeID   // switch to this member, which has passed or is a standby, unless it is 0
+	unavailable bool                  // no member has passed for protocol.ResponseTimeout
+	stopChecks  bool                  // cancel all checks, and drop their results
+	check       []statemachine.NodeID // check each of these until it passes, and then call passed
+	standbys    []statemachine.NodeID // dial these in turn, until one is connected
+	dialSeeds   bool
+	next        time.Time // when to step again; zero if only an input can change anything
 }
 
 // A selector chooses the member of one route; see the package documentation. It performs no I/O and
@@ -113,14 +113,14 @@ type selector struct {
 
 // checkSet holds the checks of one search, or of one attempt to return.
 type checkSet struct {
-	started   map[statemachine.NodeID]time.Time // the zero time once the member has passed
-	best      statemachine.NodeID
-	bestRank  rank
-	endAt     time.Time // when to stop waiting for a member that is better than best
-	late      bool      // a late proposal has started the search
-	keepUntil time.Time // the current member may take at least until then
-	unreadyAt time.Time
-	seedsAt   time.Time
+	started       map[statemachine.NodeID]time.Time // the zero time once the member has passed
+	best          statemachine.NodeID
+	bestRank      rank
+	endAt         time.Time // when to stop waiting for a member that is better than best
+	late          bool      // a late proposal has started the search
+	keepUntil     time.Time // the current member may take at least until then
+	unavailableAt time.Time
+	seedsAt       time.Time
 }
 
 // Durations, in election timeouts.
@@ -158,7 +158,7 @@ func (s *selector) elections(n float64) time.Duration {
 
 func (s *selector) callWaits() bool { return s.demand == demandCall || s.reads > 0 }
 
-// idle reports whether nothing waits for the route. A member's readiness always does.
+// idle reports whether nothing waits for the route. A member's availability always does.
 func (s *selector) idle() bool {
 	return s.demand == demandNone && s.reads == 0 && s.watches == 0 && !s.view.isMember
 }
@@ -177,7 +177,7 @@ func (s *selector) enter(now time.Time, next state) {
 	s.out.stopChecks = s.out.stopChecks || len(s.checks.started) > 0
 	s.state = next
 	s.since = now
-	s.checks = checkSet{started: map[statemachine.NodeID]time.Time{}, unreadyAt: now.Add(protocol.ResponseTimeout(s.elections(1)))}
+	s.checks = checkSet{started: map[statemachine.NodeID]time.Time{}, unavailableAt: now.Add(protocol.ResponseTimeout(s.elections(1)))}
 }
 
 // activate reports that the process needs the group.
@@ -428,7 +428,7 @@ func (s *selector) stepReturning(now time.Time) {
 	switch {
 	case s.checks.bestRank == rankStable && s.checks.best != current:
 		s.useBest(now)
-	case s.checks.bestRank != rankNone || s.due(now, s.checks.unreadyAt):
+	case s.checks.bestRank != rankNone || s.due(now, s.checks.unavailableAt):
 		s.enter(now, stateSteady)
 		s.out.next = now
 	case s.due(now, s.since.Add(s.elections(returnMargin))):
@@ -441,10 +441,10 @@ func (s *selector) stepSearching(now time.Time) {
 		s.useBest(now)
 		return
 	}
-	if s.due(now, s.checks.unreadyAt) { // repeats, because a read can make the route ready meanwhile
-		s.out.unready = true
-		s.checks.unreadyAt = now.Add(protocol.ResponseTimeout(s.elections(1)))
-		s.stepAt(s.checks.unreadyAt)
+	if s.due(now, s.checks.unavailableAt) { // repeats, because a read can make the route available meanwhile
+		s.out.unavailable = true
+		s.checks.unavailableAt = now.Add(protocol.ResponseTimeout(s.elections(1)))
+		s.stepAt(s.checks.unavailableAt)
 	}
 	if s.checks.bestRank == rankStable {
 		return

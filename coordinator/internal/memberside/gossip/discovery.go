@@ -53,7 +53,7 @@ type Seeds struct {
 	lookup  catalog.Lookup // the latest
 	promise catalog.Promise
 	problem error // see Problem
-	started bool  // see catalog.Answer.Started
+	ready   bool  // see catalog.Answer.Ready
 }
 
 // NewSeeds returns the state for the given host:port addresses.
@@ -79,11 +79,11 @@ func (s *Seeds) setProblem(err error) {
 	s.problem = err
 }
 
-// SetStarted records that the process has started.
-func (s *Seeds) SetStarted() {
+// SetReady records that the process is ready.
+func (s *Seeds) SetReady() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.started = true
+	s.ready = true
 }
 
 func (s *Seeds) setLookup(l catalog.Lookup) {
@@ -194,7 +194,7 @@ func (g *Gate) answer(from transport.Identity, q seeds.Question) catalog.Answer 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a.Lookup = s.lookup
-	a.Started = s.started
+	a.Ready = s.ready
 	if a.Catalog != nil {
 		// The bootstrap is over. Forget the promise, or a later recovery would wait for the
 		// proposer's address.
@@ -340,7 +340,7 @@ func (g *Gate) recordStartCheck(s *series, check catalog.StartCheck, ended time.
 	}
 }
 
-// FoundDown reports whether the rounds have ever shown that the process may start without a quorum.
+// FoundDown reports whether the rounds have ever shown that the process is ready without a quorum.
 func (g *Gate) FoundDown() bool { return g.foundDown.Load() }
 
 // storeProgress stores progress if it has changed. If that fails, the next round tries again.

@@ -85,7 +85,7 @@ func (g *Gate) respond(node catalog.NodeID, stream *netstream.Stream, frame []by
 //
 //  1. A firewall or a wrong Advertise keeps the members from dialing the processes of a new
 //     release.
-//  2. Those dial the members, take locks, and count as started.
+//  2. Those dial the members, take locks, and count as ready.
 //  3. The rollout stops the members, which cannot send their data to any successor.
 func (g *Gate) dialBack(node catalog.NodeID, address string) error {
 	stream, _, err := g.cfg.Endpoint.Dial(g.ctx, address, protocol.ServiceReports, nil)

@@ -371,8 +371,8 @@ func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) 
 	return h.current.Load().Holders(group, claims)
 }
 
-// SetStarted implements protocol.Host.
-func (h *Host) SetStarted() { h.seeds.SetStarted() }
+// SetReady implements protocol.Host.
+func (h *Host) SetReady() { h.seeds.SetReady() }
 
 // BeginHandover implements protocol.Host.
 func (h *Host) BeginHandover() {

@@ -96,7 +96,7 @@ func (in *incarnation) serveRelay(request *netstream.Request) {
 //
 //  1. A release gives both members and clients the wrong CA. The members' rollout stops at the
 //     first.
-//  2. The new clients can connect to that member, and so count as started.
+//  2. The new clients can connect to that member, and so count as ready.
 //  3. Their rollout replaces every client that could still take locks.
 func (in *incarnation) checkAcceptedByPeers() error {
 	if in.gate.FoundDown() || in.id.State().Catalog.HasQuorum(in.gate.Reports()) {

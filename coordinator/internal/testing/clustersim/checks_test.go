@@ -97,15 +97,15 @@ func (r *run) checkAcquires(n *node) {
 	})
 }
 
-// checkNotReady checks that an isolated member stops reporting that it is ready.
-func (r *run) checkNotReady(n *node) {
+// checkUnavailable checks that an isolated member stops reporting that it is available.
+func (r *run) checkUnavailable(n *node) {
 	if n.client {
 		return
 	}
 	r.reached.add("isolated members checked", 1)
 	r.eventually(fmt.Sprint("notice the isolation of ", n), func(context.Context) error {
 		if n.process.Coordinator.Available() == nil {
-			return errors.New("it is ready")
+			return errors.New("it is available")
 		}
 		return nil
 	})

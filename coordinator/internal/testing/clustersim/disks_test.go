@@ -255,7 +255,7 @@ func (r *run) restoreBackup(n *node) effect {
 		ctx, cancel := context.WithTimeout(ctx, r.ElectionTimeout)
 		defer cancel()
 		// CatchUp covers only the replicas that the node knows of. Once it is ready, it knows all.
-		if err := errors.Join(c.Available(), n.process.Controls.CatchUp(ctx)); err != nil {
+		if err := errors.Join(testcluster.CheckCaughtUp(c), n.process.Controls.CatchUp(ctx)); err != nil {
 			return err
 		}
 		r.reached.add("backup: caught up", 1)

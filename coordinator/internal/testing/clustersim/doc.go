@@ -44,7 +44,7 @@
 //     process gets a free key, each within eight TTLs;
 //   - if there was only one fault, every process that it did not affect kept its canary's
 //     lease, and one of them, chosen at random, got a free key before the fault healed;
-//   - if there was only one fault, an isolated member stopped reporting that it is ready, and a
+//   - if there was only one fault, an isolated member stopped reporting that it is available, and a
 //     member that found itself slow led no group, a member with stalled connections caught up, and
 //     a process with an expired certificate got no key;
 //   - if there was only one fault, a member whose storage failed kept its canary's lease and got a

@@ -112,7 +112,7 @@ var faultKinds = []faultKind{
 	{"raised tokens", healthyCluster, (*run).raiseTokens},
 	{"isolation", anyNode, func(r *run, n *node) effect {
 		r.network.Isolate(n.address)
-		return effect{affected: []*node{n}, checkReaction: func() { r.checkNotReady(n) }}
+		return effect{affected: []*node{n}, checkReaction: func() { r.checkUnavailable(n) }}
 	}},
 	{"partition from the members", anyMember, (*run).partitionFromMembers},
 	{"isolation during a burst", healthyCluster, (*run).isolateDuringBurst},
@@ -583,7 +583,7 @@ func (r *run) inject(f plannedFault, stepping *node) effect {
 // forgetRepaired updates r.damaged. A member that is ready has been repaired. A rolling update
 // relies on that too.
 func (r *run) forgetRepaired() {
-	r.damaged = slices.DeleteFunc(r.damaged, func(n *node) bool { return n.process != nil && n.process.Coordinator.Available() == nil })
+	r.damaged = slices.DeleteFunc(r.damaged, func(n *node) bool { return n.process != nil && testcluster.CheckCaughtUp(n.process.Coordinator) == nil })
 }
 
 // outage returns how long the faults of a round last. Half of the results are a little less

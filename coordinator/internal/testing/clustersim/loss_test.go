@@ -260,7 +260,7 @@ func (r *run) recoverFromConflict() {
 		// cluster.
 		time.Sleep(r.healingTimeout())
 		for _, n := range r.members {
-			require.NoError(r.t, n.process.Coordinator.Available(), "%v after the conflict", n)
+			require.NoError(r.t, testcluster.CheckCaughtUp(n.process.Coordinator), "%v after the conflict", n)
 			require.Empty(r.t, r.storedState(n).Conflicts, "%v", n)
 		}
 	} else {

@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 )
 
 // rollOutWithoutDisks restarts each member and spare with an empty disk, as a rolling update with
@@ -30,13 +31,13 @@ func (r *run) rollOutWithoutDisks(*node) effect {
 	return affects()
 }
 
-// waitUntilReady polls the readiness probe of n. It polls much more often than eventually does, so
+// waitUntilReady polls until n has caught up. It polls much more often than eventually does, so
 // that a rollout also acts on a result that is only slightly early.
 func (r *run) waitUntilReady(n *node) {
 	const pollsPerElection = 50
 	deadline := time.Now().Add(r.progressTimeout())
 	for {
-		err := n.process.Coordinator.Available()
+		err := testcluster.CheckCaughtUp(n.process.Coordinator)
 		if err == nil {
 			return
 		}

@@ -87,7 +87,7 @@ func (r *run) checkStorageFailure(n *node) {
 	if c.Status().Member.StorageErr == nil {
 		return
 	}
-	require.ErrorIs(r.t, c.Available(), member.ErrStorageFailed, "Available on %v", n)
+	require.ErrorIs(r.t, c.Status().Member.StorageErr, member.ErrStorageFailed, "%v", n)
 	require.NoError(r.t, c.Status().Err, "%v after its storage failed", n)
 	r.checkAcquires(n)
 	r.eventually(fmt.Sprint("reach all groups from ", n), c.WaitAvailable)

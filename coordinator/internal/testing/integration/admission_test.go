@@ -23,6 +23,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -108,7 +109,7 @@ func TestAdmission_RoutineChangesLogNoWarnings(t *testing.T) {
 		c := harness.New(t, 3, locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))))
 		ctx := harness.Context(t)
 		spare := c.AddNode()
-		c.WaitFor(t, func() bool { return spare.Coordinator().Available() == nil })
+		c.WaitFor(t, func() bool { return testcluster.CheckCaughtUp(spare.Coordinator()) == nil })
 		require.NoError(t, admin.RemoveMember(ctx, c.Node(2).Coordinator(), 1))
 		require.NoError(t, spare.WaitVoter(ctx))
 		c.WaitFor(t, func() bool { return strings.Contains(logs.String(), "continuing with an empty store") })

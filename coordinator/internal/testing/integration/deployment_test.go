@@ -148,7 +148,7 @@ func (d *deployment) requireSettled(size int, limit time.Duration) (info admin.C
 			err = errors.Join(err, fmt.Errorf("not settled: %+v", info))
 		}
 		for _, pod := range d.pods {
-			err = errors.Join(err, pod.Coordinator().Available())
+			err = errors.Join(err, testcluster.CheckCaughtUp(pod.Coordinator()))
 		}
 		return err
 	})

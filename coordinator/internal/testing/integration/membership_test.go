@@ -119,7 +119,7 @@ func TestMembership_ReplaceWipedMember(t *testing.T) {
 		lease := c.Node(3).Acquire(t, "held")
 		c.Node(3).Wipe()
 		c.Node(3).Restart()
-		c.WaitFor(t, func() bool { return errors.Is(c.Node(3).Coordinator().Available(), coordinator.ErrNotMember) })
+		c.WaitFor(t, func() bool { return errors.Is(c.Node(3).Status().Member.Err, coordinator.ErrNotMember) })
 		replaceNode3(t, c)
 		require.Regexp(t, `msg="automatic repair committed" .*another store answers in place of node-3`, log.String())
 		require.Equal(t, lease.Token(), c.Node(3).Inspect(t, "held").Holder.Token, "a replacement must not end a lease")

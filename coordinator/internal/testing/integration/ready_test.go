@@ -17,7 +17,7 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-func TestAvailable_WaitsForReplacement(t *testing.T) {
+func TestReady_WaitsForReplacement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3, harness.DefaultTimeouts)
 		blockStep := func(step catalog.Action) {
@@ -33,12 +33,13 @@ func TestAvailable_WaitsForReplacement(t *testing.T) {
 		testutil.Poll(t, "the new directory to be bound", func() bool { return third.Status().Member.Admitted })
 		time.Sleep(5 * member.DefaultElectionTimeout)
 		require.NoError(t, third.WaitAvailable(harness.Context(t)), "it can take locks")
-		require.ErrorIs(t, third.Available(), coordinator.ErrUnavailable)
-		require.ErrorContains(t, third.Available(), "become voters")
+		require.NoError(t, third.Available())
+		require.ErrorIs(t, third.Ready(), coordinator.ErrUnavailable)
+		require.ErrorContains(t, third.Status().Member.CatchUpErr, "become voters")
 		time.Sleep(stalledStart)
 		require.ErrorContains(t, third.Ready(), "become voters", "there is no time limit with a quorum")
 		blockStep("")
-		testutil.Poll(t, "the replacement", func() bool { return third.Available() == nil })
+		testutil.Poll(t, "the replacement", func() bool { return testcluster.CheckCaughtUp(third) == nil })
 		require.NoError(t, third.Ready())
 	})
 }
@@ -57,6 +58,7 @@ func TestLive_AfterStorageFailure(t *testing.T) {
 		first := c.Node(1)
 		failBriefly(first)
 		nextToken(t, first.Coordinator())
+		require.NoError(t, first.Coordinator().Available())
 		require.NoError(t, first.Coordinator().Live(), "it has just started")
 
 		first.Clock().Advance(10 * time.Minute)
@@ -71,6 +73,7 @@ func TestLive_AfterStorageFailure(t *testing.T) {
 		for _, n := range c.Nodes()[:2] {
 			require.ErrorIs(t, n.Coordinator().Live(), member.ErrStorageFailed)
 			require.ErrorContains(t, n.Coordinator().Live(), "no quorum")
+			require.ErrorIs(t, n.Coordinator().Available(), member.ErrStorageFailed)
 		}
 		first.Restart()
 		nextToken(t, c.Node(3).Coordinator())

@@ -24,6 +24,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/netstream"
@@ -451,7 +452,7 @@ var adminIdentity = transport.Identity{Cluster: "locktest", Client: "admin", Adm
 func requireRecovered(t *testing.T, c *harness.Cluster, nodes ...*harness.Node) {
 	t.Helper()
 	for _, n := range nodes {
-		c.WaitFor(t, func() bool { return n.Status().Generation == 1 && n.Coordinator().Available() == nil })
+		c.WaitFor(t, func() bool { return n.Status().Generation == 1 && testcluster.CheckCaughtUp(n.Coordinator()) == nil })
 	}
 }
 
@@ -595,7 +596,7 @@ func TestRecovery_ServiceSwitchesToNewPods(t *testing.T) {
 			}
 			time.Sleep(catalog.RetireAfter + gracePeriod)
 			harness.RequireHeld(t, held)
-			require.NoError(t, next.Coordinator().Available())
+			require.NoError(t, testcluster.CheckCaughtUp(next.Coordinator()))
 			require.Equal(t, first, old.Status().ClusterID)
 			require.Equal(t, second, next.Status().ClusterID)
 		})

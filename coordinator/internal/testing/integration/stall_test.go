@@ -64,7 +64,7 @@ func TestStall_ServesThroughAnotherMember(t *testing.T) {
 					serve()
 				}
 				require.False(t, local())
-				require.NoError(t, n.Coordinator().Available())
+				require.NoError(t, testcluster.CheckCaughtUp(n.Coordinator()))
 
 				n.SetFaults(endStall)
 				testutil.Poll(t, "return to the local replica", local)

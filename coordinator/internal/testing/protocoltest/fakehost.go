@@ -300,8 +300,8 @@ func (h *Host) Resign(context.Context) {}
 // Disconnect implements protocol.Host.
 func (h *Host) Disconnect() {}
 
-// SetStarted implements protocol.Host.
-func (h *Host) SetStarted() {}
+// SetReady implements protocol.Host.
+func (h *Host) SetReady() {}
 
 // BeginHandover implements protocol.Host.
 func (h *Host) BeginHandover() {}

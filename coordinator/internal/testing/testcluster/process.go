@@ -108,6 +108,19 @@ func (p *Process) Connect(cfg coordinator.ClientConfig) (err error) {
 	return err
 }
 
+// CheckCaughtUp returns nil if c is available and, on a member, its replicas vote and have caught
+// up. Unlike Coordinator.Ready, it never passes because the cluster is down, and it fails again if
+// the member loses its store.
+func CheckCaughtUp(c *coordinator.Coordinator) error {
+	if err := c.Available(); err != nil {
+		return err
+	}
+	if m := c.Status().Member; m != nil {
+		return cmp.Or(m.StorageErr, m.Err, m.CatchUpErr)
+	}
+	return nil
+}
+
 // Close stops the process gracefully.
 func (p *Process) Close() error {
 	defer p.cancel()
