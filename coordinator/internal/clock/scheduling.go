@@ -93,8 +93,8 @@ func (m *SchedulingMonitor) measure() {
 }
 
 // SetPeerDelay records the scheduling delay of the members that this process needs for a quorum. A
-// member learns that from pings, and a client from responses. It counts for a few times its length,
-// so a client does not remain patient with members that have died.
+// member learns that from pings, and a client or a spare from responses. It counts for a few times
+// its length, so a client does not remain patient with members that have died.
 func (m *SchedulingMonitor) SetPeerDelay(delay time.Duration) {
 	if m == nil {
 		return

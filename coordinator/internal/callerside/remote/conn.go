@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/wire"
@@ -55,8 +54,8 @@ type Conn struct {
 
 	monitor *monitor // set by Monitor
 
-	firstPeerDelay time.Duration            // as of the handshake
-	scheduling     *clock.SchedulingMonitor // set by ReportPeerDelay; may be nil
+	firstPeerDelay time.Duration       // as of the handshake
+	onPeerDelay    func(time.Duration) // set by ReportPeerDelay; may be nil
 
 	queries, admins chan struct{} // semaphores
 	onCredit        sync.Map      // the last argument of RequestCredit, by group
@@ -126,11 +125,11 @@ func Dial(ctx context.Context, endpoint *netstream.Endpoint, address string, sec
 	return c, nil
 }
 
-// ReportPeerDelay passes the PeerDelay of the handshake, and of each response, to m. It must not be
-// called after Run.
-func (c *Conn) ReportPeerDelay(m *clock.SchedulingMonitor) {
-	c.scheduling = m
-	m.SetPeerDelay(c.firstPeerDelay)
+// ReportPeerDelay passes the PeerDelay of the handshake, and of each response, to report, which
+// must not block. It must not be called after Run.
+func (c *Conn) ReportPeerDelay(report func(time.Duration)) {
+	c.onPeerDelay = report
+	report(c.firstPeerDelay)
 }
 
 // Run exchanges messages until the connection fails or is closed. It calls the
@@ -405,7 +404,9 @@ func (rr *responseReader) handle(r *wire.Response) error {
 		return fmt.Errorf("%w: got response %d, want %d", wire.ErrProtocol, r.Seq, rr.seq)
 	}
 	c.lowDisk.Store(r.LowDisk)
-	c.scheduling.SetPeerDelay(r.PeerDelay)
+	if c.onPeerDelay != nil {
+		c.onPeerDelay(r.PeerDelay)
+	}
 	switch {
 	case r.Group > statemachine.GroupID(c.Cluster.Groups):
 		return fmt.Errorf("%w: unknown group %d", wire.ErrProtocol, r.Group)

@@ -650,6 +650,17 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 	return conn.Node, err
 }
 
+// setPeerDelay records the scheduling delay that a member has reported, unless this process has
+// running replicas and so learns the delays from pings.
+func (r *Router) setPeerDelay(delay time.Duration) {
+	hosted := func(p protocol.Placement) bool { return slices.Contains(p.Stable, r.cfg.Process.Node) }
+	cluster := r.latest.Load()
+	hasReplicas := cluster != nil && r.runningLocal() != nil && slices.ContainsFunc(cluster.Placement, hosted)
+	if !hasReplicas {
+		r.cfg.Scheduling.SetPeerDelay(delay)
+	}
+}
+
 // register starts using conn, unless its member has a connection that is not expiring.
 // A client's first connection also creates the routes.
 //
@@ -659,9 +670,7 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.monitor(conn)
-	if r.cfg.Local == nil { // a member learns the delays from pings
-		conn.ReportPeerDelay(r.cfg.Scheduling)
-	}
+	conn.ReportPeerDelay(r.setPeerDelay)
 	c := conn.Cluster
 	_, listed := c.Members[conn.Node]
 	switch {

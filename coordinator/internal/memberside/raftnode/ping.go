@@ -98,7 +98,9 @@ func (p *pinger) run(ctx context.Context, latency *latencyMonitor, starvation *s
 		late := now.Sub(due)
 		peers := p.groups.peers()
 		withSelf, withoutSelf := p.peerDelays(now)
-		p.scheduling.SetPeerDelay(withSelf)
+		if len(peers) > 0 { // a spare learns the delay from responses
+			p.scheduling.SetPeerDelay(withSelf)
+		}
 		latency.detector.Tolerate(clock.CommitTime(withoutSelf))
 		latency.step(now, late)
 		starvation.step(now, p.scheduling.Delay())

@@ -125,6 +125,25 @@ func TestStarvation_IdleClientReadsStatus(t *testing.T) {
 	})
 }
 
+// A spare gets no pings, so it must learn the scheduling delay as a client does.
+func TestStarvation_IdleSpareTakesLocks(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newActiveCluster(t)
+		members := c.Nodes()
+		spare := c.AddNode().Coordinator()
+		require.NoError(t, spare.WaitAvailable(t.Context()))
+		setSchedulingDelay(2*starvedDelay, members...)
+		time.Sleep(2 * coordinator.DefaultTTL)
+		for i := range 20 {
+			lease, err := spare.TryAcquire(t.Context(), fmt.Sprint("key-", i))
+			require.NoError(t, err)
+			harness.Release(t, lease)
+		}
+	})
+}
+
 // waitReplaced waits until all groups have another leader, and returns how long that took.
 func waitReplaced(t *testing.T, c *harness.Cluster, leader int) time.Duration {
 	start := time.Now()
