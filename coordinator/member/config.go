@@ -73,7 +73,8 @@ type Config struct {
 	// production would reject is still an error.
 	//
 	// Open logs a warning. It fails if Dir, Storage, Seeds, TLS, an address or a Size above 1 is
-	// set.
+	// set. It also fails if the environment describes a deployed member, with PALISADE_DIR,
+	// PALISADE_STORAGE, PALISADE_SEEDS, PALISADE_LISTEN or PALISADE_ADVERTISE.
 	Development bool
 
 	// Dir is the data directory, which should be on a local disk. Open creates it if necessary and
@@ -206,7 +207,7 @@ type Config struct {
 	PolicyFile string
 
 	// Logger receives log records from Raft, storage and the transport. While the node
-	// is not ready after its start, Logger gets a warning that says what it waits for: first after
+	// is not both ready and available after its start, Logger gets a warning with the cause: after
 	// 3 seconds, or 10 if all peers are reachable, and eventually once a minute.
 	//
 	// If Logger is nil, warnings and errors go to slog.Default(). To disable logging, use

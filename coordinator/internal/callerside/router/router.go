@@ -82,7 +82,7 @@ type Config struct {
 
 	// NewSink is called once for each group, in order, before Connected becomes true.
 	NewSink func(protocol.Cluster, *Route) Sink
-	// OnChange is called when a route switches members or changes its readiness.
+	// OnChange is called when a route switches members or changes its availability.
 	OnChange func()
 	// OnFatal is called on a client if the cluster has lost committed entries. A member continues
 	// with the Router that Next returns instead, because its replicas must keep running.
@@ -650,6 +650,17 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 	return conn.Node, err
 }
 
+// setPeerDelay records the scheduling delay that a member has reported, unless this process has
+// running replicas and so learns the delays from pings.
+func (r *Router) setPeerDelay(delay time.Duration) {
+	hosted := func(p protocol.Placement) bool { return slices.Contains(p.Stable, r.cfg.Process.Node) }
+	cluster := r.latest.Load()
+	hasReplicas := cluster != nil && r.runningLocal() != nil && slices.ContainsFunc(cluster.Placement, hosted)
+	if !hasReplicas {
+		r.cfg.Scheduling.SetPeerDelay(delay)
+	}
+}
+
 // register starts using conn, unless its member has a connection that is not expiring.
 // A client's first connection also creates the routes.
 //
@@ -659,9 +670,7 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.monitor(conn)
-	if r.cfg.Local == nil { // a member learns the delays from pings
-		conn.ReportPeerDelay(r.cfg.Scheduling)
-	}
+	conn.ReportPeerDelay(r.setPeerDelay)
 	c := conn.Cluster
 	_, listed := c.Members[conn.Node]
 	switch {
@@ -770,7 +779,7 @@ func isOverload(err error) bool {
 // When a leader crashes, every client searches at once and finds that member missing. If that
 // sent them all to the seeds, the surviving members would face a burst of handshakes during the
 // election. Connections to a majority of a group are enough for a search, because a majority
-// includes a member of any quorum. Only a route that is no longer ready needs every member.
+// includes a member of any quorum. Only a route that is no longer available needs every member.
 func (r *Router) hasEnough() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -784,7 +793,7 @@ func (r *Router) hasEnough() bool {
 			continue
 		}
 		hasMajority := len(hosts)-missing >= catalog.Quorum(len(hosts))
-		if !rt.ready.Load() || (rt.state() == stateSearching && !hasMajority) {
+		if !rt.available.Load() || (rt.state() == stateSearching && !hasMajority) {
 			return false
 		}
 	}
