@@ -50,6 +50,7 @@
 //	trust.go      whose catalog a node believes
 //	recovery.go   when a process retires its store, and which of two clusters yields
 //	diagnosis.go  when a working cluster warns that it could not recover
+//	preferred.go  which pods of a StatefulSet should be the members
 //	warning.go    the kinds of warnings, and when a setting is not applied
 //	zones.go      when a spare takes over from a member that shares its zone
 //
@@ -198,8 +199,9 @@ type Member struct {
 	// Exchange says which spare replaces the member and why, or is empty. The member is dropped
 	// with its last replica. Unlike Leaving, Exchange is cleared if the member returns in time.
 	Exchange string `cbor:"11,keyasint,omitzero" json:",omitzero"`
-	// SharesZone is set with Exchange if the member works, and is replaced only for its zone.
-	SharesZone bool `cbor:"13,keyasint,omitzero" json:",omitzero"`
+	// Outranked is set with Exchange if the member works, and is replaced only because a spare
+	// is a better choice; see improveMembers.
+	Outranked bool `cbor:"13,keyasint,omitzero" json:",omitzero"`
 }
 
 // Group lists the replicas of a Raft group.

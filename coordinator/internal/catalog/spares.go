@@ -96,7 +96,7 @@ func (c *Catalog) sharingZone(zone string, except NodeID) int {
 func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) {
 	if i := slices.IndexFunc(c.Members, func(m Member) bool { return c.canReinstate(m, reports) }); i >= 0 {
 		c.Members[i].Exchange = ""
-		c.Members[i].SharesZone = false
+		c.Members[i].Outranked = false
 		return c.Members[i], true
 	}
 	spares := c.spares(reports)
@@ -238,7 +238,7 @@ func (c *Catalog) chooseMembers(reports Reports, times Times) {
 // marked as leaving for it or for its successor.
 func (c *Catalog) cancelForReturned(reports Reports, times Times) {
 	for _, m := range c.Members {
-		if m.SharesZone {
+		if m.Outranked {
 			continue // it was never away
 		}
 		if !c.canReinstate(m, reports) || c.hasReplica(m.ID, func(r Replica) bool { return r.Leaving }) {

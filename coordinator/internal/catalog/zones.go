@@ -88,7 +88,7 @@ func (c *Catalog) improveMembers(reports Reports, times Times) bool {
 			}
 			c.addMember(spare)
 			m.Exchange = fmt.Sprintf("%s replaces %s, because %s", c.Label(spare.ID), c.Label(m.ID), reason)
-			m.SharesZone = true
+			m.Outranked = true
 			c.setMember(m)
 			c.recordRepair(RepairHandover, m.ID, times, m.Exchange)
 			return true
