@@ -50,31 +50,41 @@ select_outdated() {
   esac
 }
 
-# delete_pod deletes the pod $1, whose owner is named $2.
-delete_pod() {
-  if [ "${workload%/*}" = deployment ]; then
-    # The ReplicaSet would otherwise create another pod of the bad release. If the Deployment has
-    # just scaled it too, leave the pod for the next pass.
-    replicas=$(field "replicaset/$2" .spec.replicas)
-    kubectl scale "replicaset/$2" --current-replicas "$replicas" --replicas "$((replicas - 1))" >/dev/null || return 0
-  fi
-  kubectl delete pod "$1" --wait=false --ignore-not-found
+# list_outdated sets pods to one line for each outdated pod that is not yet deleted. A line has the
+# pod's name, its owner's name, and 1 if the pod is crashing or else 0.
+list_outdated() {
+  select_outdated
+  columns='NAME:.metadata.name,OWNER:.metadata.ownerReferences[0].name,DELETED:.metadata.deletionTimestamp'
+  columns=$columns',READY:.status.conditions[?(@.type=="Ready")].status,RESTARTS:.status..restartCount'
+  table=$(kubectl get pods --selector "$outdated" --no-headers --output "custom-columns=$columns")
+  pods=$(echo "$table" | awk '$3 == "<none>" { print $1, $2, ($4 != "True" && $5 ~ /[1-9]/) }')
 }
 
-columns='NAME:.metadata.name,OWNER:.metadata.ownerReferences[0].name,DELETED:.metadata.deletionTimestamp'
-columns=$columns',READY:.status.conditions[?(@.type=="Ready")].status,RESTARTS:.status..restartCount'
-
-echo "Deleting the pods of other releases that crash. You can interrupt this once locks work."
-while true; do
-  select_outdated
-  pods=$(kubectl get pods --selector "$outdated" --no-headers --output "custom-columns=$columns")
-  remaining=$(echo "$pods" | awk '$3 == "<none>"')
-  if [ -z "$remaining" ]; then
-    break
-  fi
-  echo "$remaining" | awk '$4 != "True" && $5 ~ /[1-9]/ { print $1, $2 }' | while read -r pod owner; do
-    delete_pod "$pod" "$owner"
+delete_from_statefulset() {
+  for pod in $(echo "$pods" | awk '$3 { print $1 }'); do
+    kubectl delete pod "$pod" --wait=false --ignore-not-found
   done
-  sleep 2
+}
+
+# A ReplicaSet would replace a deleted pod with another of the bad release. So scale it down, which
+# deletes its unready pods first. That fails if the Deployment has just scaled it too, and the next
+# pass then tries again.
+delete_from_replicasets() {
+  for owner in $(echo "$pods" | awk '$3 { print $2 }' | sort -u); do
+    all=$(echo "$pods" | grep -c " $owner ")
+    crashing=$(echo "$pods" | grep -c " $owner 1")
+    kubectl scale "replicaset/$owner" --current-replicas "$all" --replicas "$((all - crashing))" || true
+  done
+}
+
+list_outdated
+echo "Deleting the pods of other releases that crash. You can interrupt this once locks work."
+while [ -n "$pods" ]; do
+  case $workload in
+  statefulset/*) delete_from_statefulset ;;
+  deployment/*) delete_from_replicasets ;;
+  esac
+  sleep 1
+  list_outdated
 done
 echo "No pod of another release is left."
