@@ -29,7 +29,6 @@ import (
 //     these do not occur.
 //   - Processes keep different values of Config.Size after their cluster is lost. They would not
 //     bootstrap.
-//   - On persistent storage: slow drains.
 //
 // The faults could produce the histories below, but ask run.avoids first. The flag -allow lets
 // them.
@@ -39,9 +38,9 @@ type avoidedHistory string
 
 const (
 	// On persistent storage, half of a group's voters may have lost their data. The cluster then
-	// waits for an operator, and only the faults "recovery" and "lost majority" run the command. A
-	// terminated member keeps its volume if a quorum needs it. On ephemeral storage, this history
-	// is not avoided.
+	// waits for an operator, so only the faults "recovery" and "lost majority", which run the
+	// command, lose that much. A terminated member keeps its volume if a quorum needs it. On
+	// ephemeral storage, this history is not avoided.
 	lostQuorum avoidedHistory = "lost-quorum"
 	// A member is restored from a backup before the others have replicated the entries that it had
 	// acknowledged. It can look as if it had only crashed, and a committed entry can be lost.

@@ -73,6 +73,7 @@ func (r *run) checkProgress() {
 		n.process.Overloading.Store(false)
 	}
 	r.needsRecovery = false
+	r.patience = 0
 	r.cluster = r.admin.process.Coordinator.Status().ClusterID
 	r.healthy = true
 	r.mayLoseQuorum = false

@@ -45,7 +45,7 @@ type deployment struct {
 	processes      int // the number of members and spares
 	strategy       strategy
 	release                      // of new nodes
-	patience       time.Duration // unless 0, a process exits after waiting this long for a lock; see checkHeals
+	patience       time.Duration // unless 0, a process exits after waiting this long for a lock; see awaitLocks
 	createAfter    time.Time     // no node is created earlier
 	scaleDownAfter time.Time     // no surplus node is terminated earlier
 	terminating    []*node       // they have got the signal; they are not in run.members
@@ -72,7 +72,7 @@ type strategy struct {
 	surge       int  // how many more processes may run
 	unavailable int  // how many fewer may have passed Ready
 	volumes     bool // a node restarts with its disk, instead of being replaced
-	recreate    bool // no node is created until all old ones are gone
+	recreate    bool // no process starts until all old ones are gone
 	slowDrain   bool // the work of a process outlasts the grace period
 }
 
@@ -113,9 +113,11 @@ var deploymentFaults = []faultKind{
 	}},
 	{"lost majority", healthyCluster, (*run).loseMajority},
 	{"long partition", anyMember, (*run).partitionForLong},
-	{"forced deletion", membership, losingDisks((*run).deleteWithForce)},
-	{"recreation", membership, losingDisks(func(r *run) { r.beginRollout(strategy{unavailable: r.processes, recreate: true}) })},
-	{"slow drain", membership, losingDisks(func(r *run) {
+	{"forced deletion", membership, losingQuorum((*run).deleteWithForce)},
+	{"recreation", membership, losingQuorum(func(r *run) {
+		r.beginRollout(strategy{unavailable: r.processes, volumes: !r.Ephemeral, recreate: true})
+	})},
+	{"slow drain", membership, losingQuorum(func(r *run) {
 		r.beginRollout(r.pickStrategy())
 		r.strategy.slowDrain = true
 	})},
@@ -132,20 +134,13 @@ var deploymentFaults = []faultKind{
 		r.sleep(r.upTo(maxBackoff))
 	})},
 	{"misconfigured release", membership, (*run).releaseMistake},
-	{"impatient program", membership, losingDisks(func(r *run) {
+	{"impatient program", membership, losingQuorum(func(r *run) {
 		r.patience = r.recoveryWait()*2/3 + r.upTo(r.recoveryWait()/3)
 		r.deleteWithForce()
-	})},
-}
-
-// losingDisks returns a fault that can cost any number of ephemeral disks.
-func losingDisks(inject func(*run)) func(*run, *node) effect {
-	return func(r *run, n *node) effect {
 		if !r.Ephemeral {
-			return skipped
+			r.needsRecovery = true // on volumes, only an operator's recovery causes so long a wait
 		}
-		return losingQuorum(inject)(r, n)
-	}
+	})},
 }
 
 // losingQuorum returns a fault that can stop any number of processes.
@@ -219,8 +214,9 @@ func (r *run) sleep(d time.Duration) {
 // need.
 func (r *run) orchestrate() (unfinished bool) {
 	r.forgetRepaired()
+	mayRestart := !r.strategy.recreate || !slices.ContainsFunc(r.terminating, func(n *node) bool { return !n.process.exited.Load() })
 	for _, n := range r.terminating {
-		if n.process.exited.Load() {
+		if n.process.exited.Load() && (mayRestart || !n.keepsVolume) {
 			r.finishTermination(n)
 		}
 	}
@@ -240,13 +236,8 @@ func (r *run) orchestrate() (unfinished bool) {
 		case !r.mayTerminate(n):
 		case n.running():
 			r.terminate(n, r.strategy.volumes)
-		case n.process == nil && r.Ephemeral:
-			r.deleteNode(n)
-		case n.process == nil && n.isBad():
-			n.outdated = false
-			r.members = without(r.members, n)
-			r.freeAddress(n)
-			r.deploy(n)
+		case n.process == nil && (r.Ephemeral || n.isBad()):
+			r.deletePod(n)
 		}
 	}
 	if len(outdated) == 0 && surplus() > 0 && !time.Now().Before(r.scaleDownAfter) {
@@ -392,6 +383,19 @@ func (r *run) finishTermination(n *node) {
 	}
 	r.reached.add("terminated nodes deleted", 1)
 	r.deleteNode(n)
+}
+
+// deletePod deletes the stopped node n if its disk is ephemeral. Otherwise n restarts with its
+// volume and the current release, as in a StatefulSet.
+func (r *run) deletePod(n *node) {
+	if r.Ephemeral {
+		r.deleteNode(n)
+		return
+	}
+	n.outdated = false
+	r.members = without(r.members, n)
+	r.freeAddress(n)
+	r.deploy(n)
 }
 
 // deleteNode takes a stopped node and its disk away for good.
@@ -545,16 +549,17 @@ func (r *run) beginRollout(s strategy) {
 	}
 }
 
-// deleteWithForce deletes some or all nodes without a grace period. It often returns just before
-// the others retire, so that the next fault interrupts the recovery.
+// deleteWithForce deletes some or all pods without a grace period. On ephemeral storage, it often
+// returns just before the others retire, so that the next fault interrupts the recovery.
 func (r *run) deleteWithForce() {
-	for _, n := range history.Shuffled(r.rng, r.members)[r.rng.IntN(len(r.members)):] {
-		if n.process != nil {
-			r.crash(n, afterKill)
-		}
-		r.deleteNode(n)
+	victims := history.Shuffled(r.rng, r.members)[r.rng.IntN(len(r.members)):]
+	r.crashTogether(filter(victims, func(n *node) bool { return n.process != nil }), afterKill)
+	for _, n := range victims {
+		r.deletePod(n)
 	}
-	r.sleep(history.Pick(r.rng, 0, catalog.RetireAfter))
+	if r.Ephemeral {
+		r.sleep(history.Pick(r.rng, 0, catalog.RetireAfter))
+	}
 }
 
 // evictTwo terminates two processes together. Their successors start within the grace period.

@@ -7,7 +7,7 @@
 // # A run
 //
 // A seed chooses a plan: the layout, the timeouts, the pace of the workload, whether to use TLS,
-// the storage, which is mostly ephemeral, and the faults of each round. Each process also gets one
+// the storage, which is mostly persistent, and the faults of each round. Each process also gets one
 // of two adjacent protocol versions. Its clock has a rate of its own, within the 5% that the
 // guarantees allow, which changes with each round; see clocks_test.go.
 //
@@ -16,10 +16,10 @@
 // faults last; see deployment_test.go. A process that starts with an empty directory has a new node
 // ID, often at an old address.
 //
-// A deleted node loses its ephemeral disk, whether or not a quorum needs it. Releases can panic
-// after each start, with the kubelet's backoff, or have a misspelled seed or another CA, until they
-// are undone. Programs can exit while they wait for a lock. Work can outlast the grace period,
-// nodes are deleted with force or all at once, and DNS can be a minute late.
+// A deleted pod keeps its volume, but loses an ephemeral disk even if a quorum needs it. Releases
+// can panic after each start, with the kubelet's backoff, or have a misspelled seed or another CA,
+// until they are undone. Programs can exit while they wait for a lock. Work can outlast the grace
+// period, pods are deleted with force or all at once, and DNS can be a minute late.
 //
 // The run is a series of rounds. In a round, every process runs the workers of
 // package history and a canary, which is one lease and one waiting call. A round also starts:

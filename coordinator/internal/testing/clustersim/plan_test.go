@@ -206,7 +206,7 @@ func newSettings(rng *rand.Rand) settings {
 	const smallLoad = 15 // five workers and three replicas
 	load := (p.Members + p.Spares + p.Clients) * p.Workers * cmp.Or(p.Replicas, p.Members)
 	p.Pace = min(p.Pace*time.Duration(max(load, smallLoad))/smallLoad, p.TTL/2)
-	p.Ephemeral = rng.IntN(4) > 0
+	p.Ephemeral = rng.IntN(4) == 0
 	return p
 }
 

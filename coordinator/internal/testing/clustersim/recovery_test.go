@@ -87,7 +87,7 @@ func (r *run) recover() {
 	for range r.rng.IntN(maxInterruptions + 1) {
 		r.interruptRecovery(plan)
 	}
-	r.eventually("recover the cluster", func(ctx context.Context) error { return plan.Execute(ctx, nil) })
+	r.awaitLocks(r.progressTimeout(), "recover the cluster", func(ctx context.Context) error { return plan.Execute(ctx, nil) })
 	if !plan.Resumed { // otherwise the processes have recovered by themselves
 		require.GreaterOrEqual(r.t, time.Since(start), r.recoveryWait(), "time until the first grant after a recovery")
 		r.reached.add("recovery waits checked", 1)
@@ -121,17 +121,8 @@ func (r *run) checkHeals() {
 	}
 	start := time.Now()
 	c := r.admin.process.Coordinator
-	timeout := r.healingTimeout()
-	if r.patience > 0 {
-		timeout *= 2 // each restart costs an election, and the progress since the last checkpoint
-	}
-	r.within(timeout, "grant locks again without a command", func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, cmp.Or(r.patience, timeout))
-		defer cancel()
+	r.awaitLocks(r.healingTimeout(), "grant locks again without a command", func(ctx context.Context) error {
 		set, err := c.AcquireAll(ctx, history.KeyPerGroup("healed", r.Groups))
-		if r.patience > 0 && ctx.Err() != nil {
-			r.restartImpatient()
-		}
 		if err != nil {
 			return err
 		}
@@ -140,13 +131,31 @@ func (r *run) checkHeals() {
 	if r.patience == 0 {
 		r.slowestHealing = max(r.slowestHealing, time.Since(start))
 	}
-	r.patience = 0
 	if r.cluster != 0 && r.cluster != c.Status().ClusterID && !r.needsRecovery {
 		require.True(r.t, mayRecover, "one fault has ended the cluster")
 		r.reached.add(automaticRecoveries, 1)
 		// The processes may have started the cluster before they were reconfigured.
 		r.eventually("resize the new cluster", func(ctx context.Context) error { return admin.Resize(ctx, c, r.size) })
 	}
+}
+
+// awaitLocks is like within, for a check that blocks until the cluster grants locks. Impatient
+// programs exit and restart meanwhile.
+func (r *run) awaitLocks(timeout time.Duration, what string, check func(context.Context) error) {
+	if r.patience == 0 {
+		r.within(timeout, what, check)
+		return
+	}
+	// Each restart costs an election, and the progress since the last checkpoint.
+	r.within(2*timeout, what, func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, r.patience)
+		defer cancel()
+		err := check(ctx)
+		if ctx.Err() != nil {
+			r.restartImpatient()
+		}
+		return err
+	})
 }
 
 // restartImpatient restarts all members and spares, whose programs have given up waiting for a

@@ -31,11 +31,13 @@
 //
 // TestTorture runs three or four members, up to two spares, and two clients. It injects process,
 // network and disk faults while the cluster is resized, and while members are removed, hand over,
-// or return with an empty or corrupt data directory. The storage is ephemeral, most or all disks
-// are sometimes lost together, and no store is restored. After healing the faults, it requires the
-// change to finish, every worker to acquire a key in every group, and every member to return to its
-// own replicas. By default it injects each kind of fault once and checks that the fault had an
-// effect:
+// or return with an empty or corrupt data directory. Most disks are sometimes lost together, and no
+// store is restored. The storage is persistent, so the test then orders a recovery. With
+// -ephemeral, all disks may be lost, and the cluster must recover by itself.
+//
+// After healing the faults, the test requires the change to finish, every worker to acquire a key
+// in every group, and every member to return to its own replicas. By default it injects each kind
+// of fault once and checks that the fault had an effect:
 //
 //	PALISADE_TEST=integration go test ./coordinator/internal/testing/e2e -run TestTorture
 //

@@ -175,18 +175,26 @@ func (n *nemesis) replaceAfter(destroy func(dir string)) fault {
 }
 
 // loseMajority restarts most or all nodes with empty data directories. Unless each group keeps a
-// majority of its stores, the nodes must start another cluster by themselves.
+// majority of its stores, the nodes must start another cluster: on an operator's command, or by
+// themselves if the storage is ephemeral.
 func (n *nemesis) loseMajority() fault {
 	ids := history.Shuffled(n.rng, n.healthy())
 	_, err := os.Stat(n.ballastPath())
 	if diskFull := err == nil; diskFull || len(ids) < n.replicas() {
 		return noFault
 	}
-	ids = ids[n.rng.IntN(2):]
+	// After the loss of all volumes, a new cluster would not wait for the old leases.
+	if !n.config.Ephemeral || n.rng.IntN(2) == 0 {
+		ids = ids[1:]
+	}
 	before := n.sample(ids[0]).ClusterID
 	n.loseDisks(ids...)
 	n.restarted = append(n.restarted, ids...)
-	return fault{hadEffect: func() bool { return n.sample(ids[0]).ClusterID != before }}
+	f := fault{hadEffect: func() bool { return n.sample(ids[0]).ClusterID != before }}
+	if !n.config.Ephemeral {
+		f.settle = func() { n.running[ids[0]].call("RecoverIfLost", nil, nil) }
+	}
+	return f
 }
 
 // inBackground lets a call run until all faults are healed, and then requires it to succeed.

@@ -272,6 +272,23 @@ func (n *Node) Resize(size int, _ *Empty) error {
 	return admin.WaitReconciled(ctx, n.coord)
 }
 
+// RecoverIfLost waits until the node is available, or until it has recovered the cluster. A
+// recovery is refused while each group has a majority of its stores, or a process does not answer.
+func (n *Node) RecoverIfLost(Empty, *Empty) error {
+	ctx, cancel := waitContext()
+	defer cancel()
+	for n.coord.Available() != nil {
+		plan, err := admin.PlanRecovery(ctx, n.coord, admin.RecoveryOptions{})
+		if err == nil {
+			return plan.Execute(ctx, nil)
+		}
+		if !errors.Is(err, admin.ErrUnsafeChange) || !wait.Sleep(ctx, 100*time.Millisecond) {
+			return err
+		}
+	}
+	return nil
+}
+
 // RemoveMember exchanges a member for a spare and waits until the cluster has reconciled.
 func (n *Node) RemoveMember(id coordinator.NodeID, _ *Empty) (err error) {
 	ctx, cancel := waitContext()

@@ -26,8 +26,9 @@ import (
 )
 
 var (
-	tortureTime = flag.Duration("time", 0, "how long TestTorture injects random faults; 0 injects each fault once")
-	tortureTTL  = flag.Duration("ttl", 4*time.Second, "lease TTL in TestTorture; the election timeout is a quarter of it")
+	tortureTime      = flag.Duration("time", 0, "how long TestTorture injects random faults; 0 injects each fault once")
+	tortureTTL       = flag.Duration("ttl", 4*time.Second, "lease TTL in TestTorture; the election timeout is a quarter of it")
+	tortureEphemeral = flag.Bool("ephemeral", false, "use ephemeral storage in TestTorture, instead of persistent storage")
 )
 
 func TestTorture(t *testing.T) {
@@ -46,7 +47,7 @@ func TestTorture(t *testing.T) {
 	c.addClient()
 	c.config.Workers = 3
 	c.config.ReplaceAfter = catalog.ReplaceElections * c.config.ElectionTimeout // so that long faults cause exchanges
-	c.config.Ephemeral = true
+	c.config.Ephemeral = *tortureEphemeral
 	c.config.MaxTTL = 3 * c.config.TTL // each new cluster waits for this long
 	c.newNode()
 	c.addProxies()
@@ -206,10 +207,9 @@ func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
 	recovery := time.Since(healed).Round(time.Millisecond)
 	n.slowestRecovery = max(n.slowestRecovery, recovery)
 	n.logf("recovered in %v", recovery)
-	if n.config.Ephemeral { // a new cluster has the configured size
-		n.admin.call("WaitAvailable", nil, nil) // a call fails if the admin changes clusters during it
-		require.NoError(n.t, awaitCall(n.resize(n.size), waitTimeout))
-	}
+	n.admin.call("WaitAvailable", nil, nil) // a call fails if the admin changes clusters during it
+	// A recovery gives the cluster its configured size.
+	require.NoError(n.t, awaitCall(n.resize(n.size), waitTimeout))
 	n.repairs = n.waitSettled().AutoRepair.Totals
 	n.waitReady(n.ids...)
 	n.resumeWorkers()
