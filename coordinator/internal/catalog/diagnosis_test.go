@@ -38,12 +38,17 @@ func TestRecoveryCheck_WarnsOfLastingObstacles(t *testing.T) {
 			r.Answers[1].Config.Groups = 5
 			list(r, 10+n)
 		}},
+		"member that may be listed at a silent address": {none, func(r *Round, _ *Catalog, n int) {
+			r.Lookup.Addresses = r.Lookup.Addresses[:2]
+			list(r, 10+n)
+		}},
 		"all have size 1": {"set Size to the number of members", func(r *Round, _ *Catalog, _ int) {
 			for i := range r.Answers {
 				r.Answers[i].Config.Size = 1
 			}
 		}},
-		"all are persistent": {none, func(r *Round, _ *Catalog, _ int) {
+		"all are persistent, and one is unlisted": {none, func(r *Round, _ *Catalog, _ int) {
+			r.Lookup.Addresses = r.Lookup.Addresses[:2]
 			for i := range r.Answers {
 				r.Answers[i].Report.Ephemeral = false
 			}

@@ -222,17 +222,22 @@ func TestDecide_KeepsProgress(t *testing.T) {
 	}
 	reused := roundOf(c, 1, 4, 5)
 	reused.Answers[2].Node = 7
+	// The asker's own answer has no address, until it has reached itself at one.
+	local := roundOf(c, 1, 1, 4, 5)
+	local.Answers[0].At = ""
 	for name, tc := range map[string]struct {
 		want            int64
 		meanwhile, next Round
 	}{
-		"a known address is silent":     {counted, withSilent(6), rest},
-		"too few processes":             {counted, roundOf(c, 1, 4), rest},
-		"an unknown address is silent":  {restarted, withSilent(7), rest},
-		"a majority answers":            {restarted, roundOf(c, 1, 2, 4), rest},
-		"restart":                       {resumed, Round{}, rest},
-		"restart, and a new process":    {restarted, Round{}, roundOf(c, 1, 4, 7)},
-		"restart, and a reused address": {restarted, Round{}, reused},
+		"a known address is silent":      {counted, withSilent(6), rest},
+		"too few processes":              {counted, roundOf(c, 1, 4), rest},
+		"an unknown address is silent":   {restarted, withSilent(7), rest},
+		"a majority answers":             {restarted, roundOf(c, 1, 2, 4), rest},
+		"known processes have a cluster": {restarted, roundOf(clusterOf(t, 1, 4, 5), 1, 4, 5), rest},
+		"restart, and a local answer":    {resumed, Round{}, local},
+		"restart":                        {resumed, Round{}, rest},
+		"restart, and a new process":     {restarted, Round{}, roundOf(c, 1, 4, 7)},
+		"restart, and a reused address":  {restarted, Round{}, reused},
 	} {
 		var d Decider
 		self := lost.Answers[0]
@@ -256,6 +261,19 @@ func TestDecide_KeepsProgress(t *testing.T) {
 	}
 }
 
+// ResumeDecider counts any stored progress as time without a whole cluster.
+func TestDecide_StoresNoProgressOfYield(t *testing.T) {
+	r := roundOf(clusterOf(t, 1, 2, 3), 1, 2, 3)
+	r.Lookup = Lookup{}
+	r.add(clusterOf(t, 4, 5, 6), 4, 5, 6)
+	var d Decider
+	for second := range int64(30) {
+		d.Decide(r.at(second), r.Answers[0])
+	}
+	require.True(t, d.MayYield())
+	require.Zero(t, d.Progress())
+}
+
 // Each case starts from a round of node 1, whose seeds lead only to a later cluster.
 func TestDecide_TwoClusters(t *testing.T) {
 	const stays, yields, superseded = "stays", "yield after 60s", "yield after 0s"
@@ -272,6 +290,9 @@ func TestDecide_TwoClusters(t *testing.T) {
 		"the other has not reset its wait": {stays, func(r *Round, _, other *Catalog) {
 			r.Answers[0].Report.Connected = []StoreID{"store-2"}
 			other.Waited = time.Second
+		}},
+		"the other has reset its wait": {yields, func(r *Round, _, _ *Catalog) {
+			r.Answers[0].Report.Connected = []StoreID{"store-2"}
 		}},
 		"older, but lost": {stays, func(r *Round, own, other *Catalog) {
 			other.Origin = own.Origin - 1
@@ -332,12 +353,15 @@ func TestOutage(t *testing.T) {
 		NextStep: "wait, and keep the processes running",
 	}, ParseDiagnosis(d.Outage(r.at(10))))
 
+	require.Zero(t, d.Progress(), "before the first checkpoint")
+	require.Contains(t, d.Outage(roundOf(c, 1, 4).at(10)), "2m3s", "a blocked recovery has no countdown")
+
 	d = Decider{}
 	require.Regexp(t, "2 of the 3 processes.*someone must act.*start the others", d.Outage(roundOf(c, 1, 4)))
 	r.Answers[1].Lookup.Addresses = []string{"silent:1"}
-	require.Regexp(t, "no answer from silent:1.*recovery is blocked.*2m3s.*someone must act.*machine is off", d.Outage(r))
+	require.Regexp(t, "no answer from silent:1.*recovery is blocked.*2m3s.*someone must act.*machine is off.*recover --stopped", d.Outage(r))
 	c.AutoRepair.Disabled = true
-	require.Regexp(t, "silent:1.*automatic repair is off.*palisadectl recover", d.Outage(r))
+	require.Regexp(t, "silent:1.*automatic repair is off.*palisadectl recover.*someone must act", d.Outage(r))
 	r.add(c, 2)
 	require.Empty(t, d.Outage(r))
 }

@@ -68,6 +68,7 @@ func TestCheckStart(t *testing.T) {
 		"election":                       {stalled, func() { run(0, 1, 2) }},
 		"two pods deleted":               {down, func() { run(0, 1) }},
 		"misspelled seed":                {unresolved, func() { r.Lookup = Lookup{Unresolved: typo} }},
+		"seeds lead nowhere":             {unlisted, func() { r.Lookup = Lookup{} }},
 		"seeds lead only to itself":      {"1 of 3 processes", func() {}},
 		"seeds lead only to new pods":    {"2 of 3 processes", func() { r.add(nil, 8) }},
 		"size 1":                         {down, func() { r.Answers[0].Config.Size = 1 }},
@@ -180,6 +181,37 @@ func TestCheckStart(t *testing.T) {
 			restart()
 			run(1, 2, 3)
 			r.Lookup.Addresses = []string{address(1)}
+		}},
+		"restart with a misspelled seed while the others are down": {unresolved, func() {
+			restart()
+			r.Lookup = Lookup{Unresolved: typo}
+		}},
+		"the same with a second seed": {unresolved, func() {
+			restart()
+			fail(refused, 2, 3)
+			r.Lookup.Unresolved = typo
+		}},
+		"second pod of an ordered start": {down, func() {
+			r.Answers[0].Report.Ephemeral = false
+			r.add(nil, 8)
+		}},
+		"leader whose voters the catalog does not list yet": {stalled, func() {
+			run(1, 1)
+			fail(refused, 2, 3)
+		}},
+		"election in only the first group": {stalled, func() {
+			run(1, 1, 2, 3)
+			r.Answers[1].Report.Replicas[1] = ReplicaReport{ID: 1}
+		}},
+		"a spare is connected to the last member": {down, func() {
+			run(0, 1, 8)
+			r.Answers[2].Report.Connected = []StoreID{"store-1"}
+		}},
+		"only a process outside the cluster has started": {needsQuorum, func() {
+			r.add(c, 1)
+			r.add(nil, 8)
+			r.Answers[2].Started = true
+			fail(timeout, 2, 3)
 		}},
 		"restart behind a DNS cache": {needsQuorum, func() {
 			restart()

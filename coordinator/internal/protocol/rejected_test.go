@@ -20,6 +20,7 @@ func TestShowsUnavailable(t *testing.T) {
 		"reports an outage":         {true, OutageError("no quorum")},
 		"full disk":                 {true, &netstream.RejectedError{ByPeer: true, Code: CodeFailed}},
 		"peer's certificate is old": {true, untrusted(x509.CertificateInvalidError{Reason: x509.Expired})},
+		"this process has stopped":  {false, &netstream.RejectedError{Code: CodeFailed}},
 		"not dialed":                {false, nil},
 		"timeout":                   {false, netstream.ErrUnreachable},
 		"slow handshake":            {false, netstream.ErrHandshakeTimeout},

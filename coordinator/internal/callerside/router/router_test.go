@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/session"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
@@ -46,6 +47,8 @@ type fixture struct {
 	log       testutil.Buffer
 
 	maxConnections int // of the members that start later
+
+	scheduling, memberScheduling *clock.SchedulingMonitor // may be nil
 
 	dials, streams, changes atomic.Int64
 	holdsLease              atomic.Bool
@@ -135,6 +138,7 @@ func (f *fixture) restart(ids ...sm.NodeID) {
 	f.kill(ids...)
 	for _, id := range ids {
 		server := relay.NewServer(f.Hosts[id], f.Config, relay.Limits{MaxConnections: f.maxConnections, MaxSessions: 1, MaxBytes: 1 << 30, MaxWatches: 100}, slog.New(slog.DiscardHandler))
+		server.Scheduling = f.memberScheduling
 		f.servers[id] = server
 		f.Cleanup(server.Stop)
 		f.listeners[id] = f.Hosts[id].Listen(f, f.network, func(r *netstream.Request) {
@@ -180,9 +184,10 @@ func (f *fixture) start(seeds ...string) {
 	cfg := Config{
 		Process:  sm.Process{Node: sm.NodeID(f.self.Node), Client: f.self.Client},
 		Endpoint: endpoint, Seeds: seeds, Logger: slog.New(slog.NewTextHandler(io.MultiWriter(f.Output(), &f.log), nil)),
-		NewSink:  f.newSink,
-		OnChange: func() { f.changes.Add(1) },
-		TTL:      ttl, HoldsLease: f.holdsLease.Load,
+		NewSink:    f.newSink,
+		Scheduling: f.scheduling,
+		OnChange:   func() { f.changes.Add(1) },
+		TTL:        ttl, HoldsLease: f.holdsLease.Load,
 		OnFatal: func(err error) { f.replaced.Store(errors.Is(err, protocol.ErrClusterChanged)) },
 	}
 	if h := f.Hosts[cfg.Process.Node]; h != nil {
@@ -674,4 +679,46 @@ func TestRoute_RenewalLeavesFrozenMemberInTime(t *testing.T) {
 		}
 		equal(f, "has left", f.route().Status().Via != 1, true)
 	})
+}
+
+func TestRouter_ClientWaitsForStarvedMembers(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.scheduling = clock.NewSchedulingMonitor(func() {})
+		f.memberScheduling = clock.NewSchedulingMonitor(func() {})
+		f.restart(1, 2, 3)
+		f.start("n1:1")
+		f.memberScheduling.SetPeerDelay(election)
+		f.serving()
+		equal(f, "election timeout", f.route().ElectionTimeout(), clock.CommitTime(election))
+
+		f.lagAll(3 * election)
+		before := f.checks()
+		_, err := f.route().Query(f.Context(), protocol.Query{Linearizable: true})
+		f.is(err, nil)
+		equal(f, "reads, including checks", f.checks()-before, 1)
+	})
+}
+
+func TestRouter_FoundDown(t *testing.T) {
+	reject := func(r *netstream.Request) { r.Reject(netstream.CodeCertificate, "unknown authority") }
+	for name, tc := range map[string]struct {
+		want   bool
+		change func(*fixture)
+	}{
+		"all refuse":    {true, func(*fixture) {}},
+		"one times out": {true, func(f *fixture) { f.network.Isolate("n1:1") }},
+		"all time out":  {false, func(f *fixture) { f.network.Isolate("self") }},
+		"one rejects":   {false, func(f *fixture) { f.Hosts[1].Listen(f, f.network, reject) }},
+		"one accepts":   {false, func(f *fixture) { f.restart(3) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				f.kill(1, 2, 3)
+				tc.change(f)
+				f.start("all:1")
+				sleep(time.Minute)
+				equal(f, "found down", f.router.FoundDown(), tc.want)
+			})
+		})
+	}
 }

@@ -439,3 +439,10 @@ func TestSession_RequestLimit(t *testing.T) {
 	require.Equal(t, limit, fx.session.Leases())
 	require.Equal(t, limit, fx.machine.Stats().Leases)
 }
+
+func TestSession_SetAttemptTimeout(t *testing.T) {
+	fx := newFixture(t)
+	fx.session.SetAttemptTimeout(3 * time.Second)
+	fx.session.Acquire(1, waitFor("k", time.Minute), 0)
+	require.Equal(t, 3*time.Second, only[Send](fx.flush(0))[0].Timeout)
+}

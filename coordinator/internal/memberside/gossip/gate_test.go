@@ -122,6 +122,7 @@ func (cl *cluster) startAdvertising(id catalog.NodeID, dir, at, advertised strin
 	s := n.id.State()
 	endpoint := cl.endpoint(id, at)
 	report := catalog.Report{Address: advertised, Store: s.Store, WasAdmitted: s.WasAdmitted, Cluster: c.ID, Version: c.Version}
+	report.Ephemeral = c.Members[0].Ephemeral
 	n.Gate = New(Config{
 		Clocks:        clock.NewPeerClocks(time.Now),
 		Identity:      n.id,

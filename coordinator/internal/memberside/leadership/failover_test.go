@@ -232,3 +232,20 @@ func TestFailover_HealthyLeaderIsKept(t *testing.T) {
 		})
 	}
 }
+
+func TestFailover_StarvedElectionGetsTimeToFinish(t *testing.T) {
+	const delay = time.Second
+	start := time.Now()
+	s := FailoverState{
+		ElectionTimeout: 5 * delay,
+		SchedulingDelay: delay,
+		Leader:          Leader{ID: 1, Term: firstTerm, Since: start},
+		Down:            start,
+		Term:            firstTerm + 1, // replica 3 campaigns
+		Voters:          []catalog.ReplicaID{1, 2, 3},
+	}
+	d := NewFailover(2)
+	require.Zero(t, d.Step(start, s))
+	require.Zero(t, d.Step(start.Add(3*delay), s), "the request, the vote and the first heartbeat are each delayed")
+	require.NotEmpty(t, d.Step(start.Add(4*delay), s).SendTo)
+}

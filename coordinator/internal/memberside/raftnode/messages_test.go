@@ -79,7 +79,7 @@ func TestInbound_SideMessages(t *testing.T) {
 	t.Run("ping", func(t *testing.T) {
 		c := newTestInbound()
 		valid := PingMessage{To: 1, Sent: 5, Latency: 6, Slow: true}
-		for _, invalid := range []PingMessage{{To: 3}, {To: 1, Sent: -1}, {To: 1, Echo: -1}, {To: 1, Latency: -1}} {
+		for _, invalid := range []PingMessage{{To: 3}, {To: 1, Sent: -1}, {To: 1, Echo: -1}, {To: 1, Latency: -1}, {To: 1, SchedulingDelay: -1}} {
 			require.ErrorIs(t, c.receiveMessages(node2, sideFrameOf(valid, invalid)), errInvalidMessage)
 		}
 		require.Empty(t, c.rules.pinger.peers)

@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"log/slog"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -131,4 +132,34 @@ func TestStarvation_FailedLeaderStopsCounting(t *testing.T) {
 		time.Sleep(election * 8 / 10) // its election timer has not expired yet
 		require.Equal(t, starvedDelay, idle.PeerDelay())
 	})
+}
+
+func TestStarvation_ExtendsFailoverTimeouts(t *testing.T) {
+	simulate(t, "all", func(t *testing.T) {
+		c := startStarvable(t)
+		c.starve(starvedDelay, 1, 2, 3)
+		time.Sleep(10 * election)
+		n := c.peers[2].node
+		c.network.Isolate(c.address(1))
+		time.Sleep(2 * starvedDelay)
+		s, suspects := n.failover.state(n.groups.get(1))
+		require.False(t, suspects, "the leader may only be late")
+		require.Equal(t, starvedDelay, s.SchedulingDelay)
+		require.Equal(t, clock.CommitTime(starvedDelay), s.ElectionTimeout)
+	})
+}
+
+func TestStarvation_BriefDelaysAreNotReported(t *testing.T) {
+	changes := 0
+	m := starvationMonitor{cfg: Config{Logger: slog.New(slog.DiscardHandler), OnChange: func() { changes++ }}}
+	now := time.Now()
+	const long = time.Second
+	for i, delay := range []time.Duration{long, long, 0, long, long, long} {
+		require.False(t, m.starved.Load(), "before step %d", i)
+		now = now.Add(starvedAfter / 2)
+		m.step(now, delay)
+	}
+	m.step(now.Add(recoveredAfter), 0) // one sample does not end the starvation
+	require.True(t, m.starved.Load())
+	require.Equal(t, 1, changes)
 }

@@ -507,3 +507,11 @@ func TestBatchAllowance_EndsWithRequests(t *testing.T) {
 	}
 	require.False(t, a.take())
 }
+
+func TestBatchAllowance_CoversOneOpen(t *testing.T) {
+	var a batchAllowance
+	a.addOpen()
+	require.True(t, a.take())
+	a.addOpen()
+	require.False(t, a.take())
+}

@@ -231,3 +231,21 @@ func TestTruncate_KeepsWhatHasRoom(t *testing.T) {
 	require.True(t, truncate(&tooMany, 0))
 	require.Equal(t, []sm.Command{sm.Drop{Commands: 2}}, tooMany.Commands[protocol.MaxBatchCommands:])
 }
+
+func TestScheduler_PromotedSenderGivesUpItsTurn(t *testing.T) {
+	runScheduler(t, func(t *testing.T, f *schedulerFixture) {
+		holder := f.sender("a")
+		small := entry{bytes: 60, holder: true}
+		for id := range uint64(maxRenewals) {
+			f.submit(holder, id, small)
+		}
+		f.submit(f.sender("a"), 100, manyReleases)
+		f.submit(holder, 101, small)
+		small.acquires = true
+		f.submit(f.sender("a"), 102, small) // it is no renewal, so it waits for the window
+		for len(f.pending) > 0 {
+			f.finish()
+		}
+		require.Equal(t, []uint64{100, 101, 102}, f.proposed[maxRenewals:])
+	})
+}

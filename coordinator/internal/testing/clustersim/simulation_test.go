@@ -18,7 +18,7 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// defaultSeed gives a short run with an automatic recovery.
+// defaultSeed gives a short run on volumes, with rollouts and recoveries.
 const defaultSeed = 40
 
 var (

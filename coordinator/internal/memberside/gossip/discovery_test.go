@@ -1,0 +1,66 @@
+package gossip
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+)
+
+// If the progress outlasted its outage, a restart during the next one would resume it, and the
+// node would retire before catalog.RetireAfter has passed.
+func TestGate_StoresProgressUntilMajorityReturns(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		const outage = 20 * time.Second
+		cl.seeds = []string{address(1), address(2), address(3)}
+		cl.changeCatalog(func(c *catalog.Catalog) {
+			for i := range c.Members {
+				c.Members[i].Ephemeral = true
+			}
+		})
+		empty := cl.startAt(4, t.TempDir(), address(2))
+		cl.startAt(5, t.TempDir(), address(3))
+		one := cl.start(1)
+		time.Sleep(outage)
+		require.Equal(t, outage, one.id.State().Retiring.Lasted)
+
+		one.stop()
+		one = cl.start(1)
+		time.Sleep(outage)
+		require.Equal(t, 2*outage, one.id.State().Retiring.Lasted, "after a restart")
+
+		empty.stop()
+		empty = cl.startAt(6, t.TempDir(), address(2))
+		require.EqualValues(t, 6, one.id.State().Retiring.Processes[address(2)], "before the next checkpoint")
+
+		empty.stop()
+		cl.start(2)
+		settle()
+		require.Zero(t, one.id.State().Retiring)
+	})
+}
+
+func TestGate_FoundDownNeedsConsecutiveRounds(t *testing.T) {
+	g := &Gate{cfg: Config{Seeds: NewSeeds(nil)}}
+	var s series
+	down := catalog.StartCheck{DownAfter: 2 * time.Second}
+	for second, check := range []catalog.StartCheck{down, down, {}, down, down, down} {
+		require.False(t, g.FoundDown(), "before second %d", second)
+		g.recordStartCheck(&s, check, time.Unix(int64(second), 0))
+	}
+	require.True(t, g.FoundDown())
+}
+
+func TestSeeds_ProblemEndsForGood(t *testing.T) {
+	seeds := NewSeeds([]string{address(1)})
+	require.ErrorIs(t, seeds.Problem(), errAskingSeeds)
+	g := &Gate{cfg: Config{Seeds: seeds, OnChange: func() {}}}
+	unlisted := errors.New("unlisted")
+	for _, round := range []struct{ found, want error }{{unlisted, unlisted}, {nil, nil}, {unlisted, nil}} {
+		g.recordStartCheck(&series{}, catalog.StartCheck{SeedsErr: round.found}, time.Now())
+		require.Equal(t, round.want, seeds.Problem())
+	}
+}
