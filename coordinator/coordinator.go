@@ -291,6 +291,9 @@ func (c *Coordinator) disconnect() {
 // deadline, it ends at the latest a minute after the last lease was released. Shutdown then logs a
 // warning. To take locks during the handover, use [Coordinator.Run].
 //
+// The first pods of a StatefulSet return with their volumes, so they hand over only if another
+// voter is down or stopping; see "Preferred members" in docs/operations.md.
+//
 // If ctx is done while a lease is held, Shutdown stops the coordinator anyway, and the error wraps
 // the context's error. Leases that are still held are lost, with [ErrClosed] as the cause. Their
 // holders may still be working, so their keys stay locked until their TTL passes, as after a crash.

@@ -21,6 +21,7 @@ const signalHandoverWait = 5 * time.Minute
 // spare. Run waits for work without a time limit, and locks keep working meanwhile. Use
 // [context.WithoutCancel] for a job that should finish. The handover does not wait for that job, so
 // it completes even if the job outlasts the supervisor's grace period.
+// [Coordinator.Shutdown] says when a member needs no handover.
 //
 // A fatal error, Shutdown and Close also cancel work's context, with [ErrClosed] as the cause.
 //

@@ -8,13 +8,13 @@
 # takes minutes, and never ends if a new pod needs a lock or its node is dead.
 #
 # A pod counts as crashing if it has restarted and is not ready. Pods of the current release are
-# never deleted, and neither are volumes. A pod can be ready between two crashes, so the script runs
-# until the other releases have no pods left. It is safe to interrupt, and to run again.
+# never deleted, and neither are persistent volumes. A pod can be ready between two crashes, so the
+# script runs until the other releases have no pods left. It is safe to interrupt, and to run again.
 set -eu
 
 workload=${1:-}
 namespace=${2:-ledger}
-members=app.kubernetes.io/name=${workload#*/},app.kubernetes.io/component=member
+active=status.phase!=Failed,status.phase!=Succeeded # a ReplicaSet does not count evicted pods
 
 kubectl() { command kubectl --namespace "$namespace" "$@"; }
 
@@ -29,23 +29,18 @@ wait_for_controller() {
 
 # select_outdated sets outdated to a selector for the pods of all releases but the current one.
 select_outdated() {
+  wait_for_controller
   case $workload in
   statefulset/*)
-    wait_for_controller
     hash=$(field "$workload" .status.updateRevision)
     outdated="$members,controller-revision-hash,controller-revision-hash!=${hash:?}"
     ;;
   deployment/*)
-    wait_for_controller
     annotation='.metadata.annotations.deployment\.kubernetes\.io/revision'
     revision=$(field "$workload" "$annotation")
     hash=$(kubectl get replicasets --selector "$members" \
       --output "jsonpath={.items[?(@$annotation=='$revision')].metadata.labels.pod-template-hash}")
     outdated="$members,pod-template-hash,pod-template-hash!=${hash:?}"
-    ;;
-  *)
-    echo "usage: sh $0 statefulset/NAME|deployment/NAME [NAMESPACE]" >&2
-    exit 2
     ;;
   esac
 }
@@ -56,7 +51,8 @@ list_outdated() {
   select_outdated
   columns='NAME:.metadata.name,OWNER:.metadata.ownerReferences[0].name,DELETED:.metadata.deletionTimestamp'
   columns=$columns',READY:.status.conditions[?(@.type=="Ready")].status,RESTARTS:.status..restartCount'
-  table=$(kubectl get pods --selector "$outdated" --no-headers --output "custom-columns=$columns")
+  table=$(kubectl get pods --selector "$outdated" --field-selector "$active" --no-headers \
+    --output "custom-columns=$columns")
   pods=$(echo "$table" | awk '$3 == "<none>" { print $1, $2, ($4 != "True" && $5 ~ /[1-9]/) }')
 }
 
@@ -77,13 +73,21 @@ delete_from_replicasets() {
   done
 }
 
+case $workload in
+statefulset/*) delete_crashing=delete_from_statefulset ;;
+deployment/*) delete_crashing=delete_from_replicasets ;;
+*)
+  echo "usage: sh $0 statefulset/NAME|deployment/NAME [NAMESPACE]" >&2
+  exit 2
+  ;;
+esac
+labels=$(field "$workload" .spec.selector.matchLabels)
+members=$(echo "${labels:?}" | tr -d '{}"' | tr : =) # from JSON to a selector
+
 list_outdated
 echo "Deleting the pods of other releases that crash. You can interrupt this once locks work."
 while [ -n "$pods" ]; do
-  case $workload in
-  statefulset/*) delete_from_statefulset ;;
-  deployment/*) delete_from_replicasets ;;
-  esac
+  "$delete_crashing"
   sleep 1
   list_outdated
 done

@@ -33,6 +33,11 @@ func (c *Catalog) isPreferred(m Member) bool {
 	return err == nil && ordinal < c.Size
 }
 
+// preferredFirst compares two members or spares.
+func (c *Catalog) preferredFirst(a, b Member) int {
+	return falseFirst(!c.isPreferred(a), !c.isPreferred(b))
+}
+
 // keepsVote reports whether m, which is stopping, exits without a handover even if there is a spare.
 // If it does not return, it is exchanged like any member that is unreachable.
 //

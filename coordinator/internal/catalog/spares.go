@@ -109,7 +109,7 @@ func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) 
 			falseFirst(reports[a.ID].Draining, reports[b.ID].Draining),
 			falseFirst(!reports[a.ID].isProven(), !reports[b.ID].isProven()),
 			cmp.Compare(c.sharingZone(a.Zone, replaced), c.sharingZone(b.Zone, replaced)),
-			falseFirst(!c.isPreferred(a), !c.isPreferred(b)),
+			c.preferredFirst(a, b),
 			cmp.Compare(reports[b.ID].Uptime, reports[a.ID].Uptime),
 		)
 	})
@@ -223,7 +223,10 @@ func (c *Catalog) chooseMembers(reports Reports, times Times) {
 		m.Exchange = fmt.Sprintf("%s replaces %s, because %s", c.Label(successor.ID), c.Label(m.ID), reason)
 		if m.Unwanted || c.isJoining(m.ID) {
 			m.Leaving = true
-			c.chooseLast(m.ID)
+			// A successor that was stopped gracefully has not failed, and may be tried again.
+			if m.Unwanted || !m.Stopping {
+				c.chooseLast(m.ID)
+			}
 		}
 		c.setMember(m)
 		kind := RepairExchange
@@ -279,7 +282,7 @@ func (c *Catalog) shrink(reports Reports) {
 				falseFirst(a.Stopping || a.Unwanted, b.Stopping || b.Unwanted),
 				falseFirst(c.isJoining(a.ID), c.isJoining(b.ID)),
 				cmp.Compare(c.sharingZone(a.Zone, 0), c.sharingZone(b.Zone, 0)),
-				falseFirst(!c.isPreferred(a), !c.isPreferred(b)),
+				c.preferredFirst(a, b),
 			)
 		})
 		worst.Leaving = true

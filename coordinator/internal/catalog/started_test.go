@@ -210,7 +210,7 @@ func TestCheckStart(t *testing.T) {
 		"only a process outside the cluster has started": {needsQuorum, func() {
 			r.add(c, 1)
 			r.add(nil, 8)
-			r.Answers[2].Started = true
+			r.Answers[2].Ready = true
 			fail(timeout, 2, 3)
 		}},
 		"restart behind a DNS cache": {needsQuorum, func() {

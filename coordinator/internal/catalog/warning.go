@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 )
 
@@ -53,9 +54,9 @@ var (
 // secondClusterWarnings warns if any process reports another cluster of this name. Possibly only
 // one process has seeds that lead there, and an operator may ask any other.
 func (c *Catalog) secondClusterWarnings(reports Reports) []Warning {
-	for _, m := range slices.Concat(c.Members, c.spares(reports)) {
-		if w := reports[m.ID].SecondCluster; reports.Running(m) && w != nil {
-			return []Warning{*w}
+	for _, node := range slices.Sorted(maps.Keys(reports)) {
+		if r := reports[node]; r.Cluster == c.ID && r.SecondCluster != nil {
+			return []Warning{*r.SecondCluster}
 		}
 	}
 	return nil

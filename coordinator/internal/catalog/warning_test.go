@@ -55,3 +55,11 @@ func TestSettingWarnings(t *testing.T) {
 		require.Empty(t, c.settingWarnings(reports), "%s, while a member is down", name)
 	}
 }
+
+// The spare's seeds lead to the other cluster, so it cannot become a member of this one.
+func TestSecondClusterWarnings_FromUnlistedSpare(t *testing.T) {
+	c := clusterOf(t, 1, 2, 3)
+	warning := Warning{Kind: WarnSecondCluster}
+	reports := Reports{4: {Store: "spare", Cluster: c.ID, NotInSeeds: true, SecondCluster: &warning}}
+	require.Equal(t, []Warning{warning}, c.secondClusterWarnings(reports))
+}

@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"regexp"
@@ -79,9 +80,13 @@ func (c *Catalog) improveMembers(reports Reports, times Times) bool {
 	if len(spares) == 0 || len(c.Members) < minReplicas || c.AutoRepair.Disabled || !c.isSettled(reports) {
 		return false
 	}
-	slices.SortStableFunc(spares, func(a, b Member) int { return c.sharingZone(a.Zone, 0) - c.sharingZone(b.Zone, 0) })
+	slices.SortStableFunc(spares, func(a, b Member) int {
+		return cmp.Or(cmp.Compare(c.sharingZone(a.Zone, 0), c.sharingZone(b.Zone, 0)), c.preferredFirst(a, b))
+	})
+	preferredLast := func(a, b Member) int { return c.preferredFirst(b, a) }
+	members := slices.SortedStableFunc(slices.Values(c.Members), preferredLast)
 	for _, spare := range spares {
-		for _, m := range c.Members {
+		for _, m := range members {
 			reason := c.improvementReason(m, spare)
 			if reason == "" {
 				continue
