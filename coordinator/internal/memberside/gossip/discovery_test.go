@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
 // If the progress outlasted its outage, a restart during the next one would resume it, and the
@@ -63,4 +65,31 @@ func TestSeeds_ProblemEndsForGood(t *testing.T) {
 		g.recordStartCheck(&series{}, catalog.StartCheck{SeedsErr: round.found}, time.Now())
 		require.Equal(t, round.want, seeds.Problem())
 	}
+}
+
+// A name server may list a process only some time after it has joined a quorum.
+func TestGate_AsksSeedsUntilTheyListIt(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		two := cl.start(2)
+		cl.seeds = []string{"peers:1"}
+		listedAt := time.Now().Add(exchangeInterval)
+		cl.network.SetLookup(func(_ context.Context, _, host string) ([]string, error) {
+			switch {
+			case host != "peers":
+				return []string{host}, nil
+			case time.Now().Before(listedAt):
+				return []string{"node-2"}, nil
+			}
+			return []string{"node-1", "node-2"}, nil
+		})
+		one := cl.start(1)
+		for n, replica := range map[*node]catalog.ReplicaReport{one: {ID: 1}, two: {ID: 2, Term: 1}} {
+			report := n.Reports()[n.node]
+			report.Replicas = map[statemachine.GroupID]catalog.ReplicaReport{1: replica}
+			n.Publish(report) // the group can commit, so only the seeds cause further rounds
+		}
+		require.ErrorContains(t, one.cfg.Seeds.Problem(), "do not lead to this process")
+		time.Sleep(2 * exchangeInterval)
+		require.NoError(t, one.cfg.Seeds.Problem())
+	})
 }

@@ -382,3 +382,16 @@ func TestSeedsClient_AsksUnlistedMembers(t *testing.T) {
 		require.Len(t, cl.nodes[1].SeedsClient().Round(t.Context(), seeds.Question{}).Processes(), 3)
 	})
 }
+
+// A new checkpoint includes the time since the previous one, which must not be added again.
+func TestWaited_CountsFromLatestCheckpoint(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1}
+		cl.start(1)
+		cl.waitReady(1)
+		time.Sleep(10 * time.Second)
+		a := cl.nodes[1].in().administrator
+		require.GreaterOrEqual(t, a.waited(&catalog.Catalog{}), 10*time.Second)
+		require.Equal(t, 5*time.Second, a.waited(&catalog.Catalog{Waited: 5 * time.Second}))
+	})
+}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 )
 
 func (cl *cluster) waitCaughtUp(id nodeID) {
@@ -194,4 +195,16 @@ func TestBootstrap_SurvivesWipe(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Other processes trust the settings of one that has started; see catalog.Round.CheckStart.
+func TestSetStarted_ShowsInAnswers(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1)
+		n := cl.nodes[1]
+		answer := n.in().gate.SeedsClient().Local
+		require.False(t, answer(seeds.Question{}).Started)
+		n.SetStarted()
+		require.True(t, answer(seeds.Question{}).Started)
+	})
 }
