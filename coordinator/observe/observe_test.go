@@ -120,7 +120,7 @@ func TestInstall_ApplicationReadiness(t *testing.T) {
 		var observers []coordinator.Observer
 		h := observe.Install(&observers, observe.Options{Ready: func(context.Context) error { return cause }})
 		cluster := newMember(t, observers)
-		cluster.WaitFor(t, func() bool { return cluster.Node(1).Coordinator().Ready() == nil })
+		require.NoError(t, cluster.Await(t.Context(), "readiness", func() bool { return cluster.Node(1).Coordinator().Ready() == nil }))
 		require.Equal(t, notReady, probe(h))
 		require.Equal(t, "wrong password\n", body(h, "/readyz"))
 

@@ -354,7 +354,7 @@ func TestOutage(t *testing.T) {
 	}, d.Outage(r.at(10)))
 
 	require.Zero(t, d.Progress(), "before the first checkpoint")
-	require.Contains(t, d.Outage(roundOf(c, 1, 4).at(10)), "2m3s", "a blocked recovery has no countdown")
+	require.Contains(t, d.Outage(roundOf(c, 1, 4).at(10)).Effect, "2m3s", "a blocked recovery has no countdown")
 
 	d = Decider{}
 	require.Regexp(t, "2 of the 3 processes.*someone must act.*start the others", d.Outage(roundOf(c, 1, 4)))

@@ -198,13 +198,13 @@ func TestBootstrap_SurvivesWipe(t *testing.T) {
 }
 
 // Other processes trust the settings of one that has started; see catalog.Round.CheckStart.
-func TestSetStarted_ShowsInAnswers(t *testing.T) {
+func TestSetReady_ShowsInAnswers(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.start(1)
 		n := cl.nodes[1]
 		answer := n.in().gate.SeedsClient().Local
-		require.False(t, answer(seeds.Question{}).Started)
-		n.SetStarted()
-		require.True(t, answer(seeds.Question{}).Started)
+		require.False(t, answer(seeds.Question{}).Ready)
+		n.SetReady()
+		require.True(t, answer(seeds.Question{}).Ready)
 	})
 }
