@@ -36,6 +36,18 @@ spec:
           labelSelector:
             matchLabels:
               app.kubernetes.io/component: member
+            # Count only the first PALISADE_SIZE pods, which are normally the members. While a node
+            # is down, each other node accepts only one pod that counts. If all pods then restarted,
+            # two spares could take those places, and leave the members Pending.
+            matchExpressions:
+              - {key: apps.kubernetes.io/pod-index, operator: In, values: ["0", "1", "2"]}
+        # Spread any further pods if possible.
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/component: member
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:

@@ -49,6 +49,9 @@ patches:
         path: /spec/strategy
         value:
           rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+      # Any pod of a Deployment can be a member, so the first constraint counts them all.
+      - {op: remove, path: /spec/template/spec/topologySpreadConstraints/0/labelSelector/matchExpressions}
+      - {op: remove, path: /spec/template/spec/topologySpreadConstraints/1}
       # Spread each release by itself. Otherwise the old pods would count, and two new ones could be
       # left on one node when the old ones have stopped.
       - op: add
