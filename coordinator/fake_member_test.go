@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -28,6 +29,9 @@ type fakeMember struct {
 	faults     map[statemachine.GroupID]proposalFault
 	queryErr   error
 	queryDelay time.Duration
+
+	health atomic.Pointer[protocol.Health] // nil if healthy
+	ready  atomic.Bool
 
 	// The test goroutine may set these between calls.
 	acceptErr     error
@@ -79,6 +83,15 @@ func (b *fakeMember) setFault(group statemachine.GroupID, fault proposalFault) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.faults[group] = fault
+}
+
+func (b *fakeMember) SetReady() { b.ready.Store(true) }
+
+func (b *fakeMember) Health() protocol.Health {
+	if health := b.health.Load(); health != nil {
+		return *health
+	}
+	return b.Host.Health()
 }
 
 func (b *fakeMember) Propose(group statemachine.GroupID, data []byte, _ time.Duration, done func(error)) {
@@ -182,5 +195,39 @@ func TestStart_FailsInTimeWhileDiskIsStalled(t *testing.T) {
 		err := c.start(host, nil)
 		require.ErrorIs(t, err, errInjected)
 		require.ErrorContains(t, err, "still stopping")
+	})
+}
+
+func TestReady_WaitsForHealthOnlyOnce(t *testing.T) {
+	for name, health := range map[string]*protocol.Health{
+		"storage":  {StorageErr: errInjected},
+		"seeds":    {SeedsErr: errInjected},
+		"member":   {MemberErr: errInjected},
+		"catch-up": {CatchUpErr: errInjected},
+	} {
+		runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+			b.health.Store(health)
+			time.Sleep(2 * startupGrace)
+			require.ErrorContains(t, c.Ready(), errInjected.Error(), name)
+			require.False(t, b.ready.Load(), name)
+			synctest.Wait()
+
+			b.health.Store(nil)
+			require.NoError(t, c.Ready(), name)
+			require.True(t, b.ready.Load(), name)
+			b.health.Store(health)
+			require.NoError(t, c.Ready(), name)
+		})
+	}
+}
+
+func TestDrain_WaitsForSlowRelease(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		lease, err := c.Acquire(t.Context(), key1)
+		require.NoError(t, err)
+		b.setFault(1, func(apply func(), _ func(error)) { time.AfterFunc(c.electionTimeout()/2, apply) })
+		require.NoError(t, lease.ReleaseAsync())
+		require.NoError(t, c.drain(t.Context()))
+		require.True(t, wait.IsClosed(lease.s.finishedChan()))
 	})
 }

@@ -21,3 +21,10 @@ func TestDiagnose_WaitOfNewCluster(t *testing.T) {
 	c.Generation = 1
 	require.Regexp(t, "^recovering", c.Diagnose().Reason)
 }
+
+func TestDiagnose_SaysWhetherAnotherMemberMayFail(t *testing.T) {
+	for running, want := range map[int]string{3: "can stop the locks", 4: "would keep it"} {
+		c := Cluster{Groups: []Group{{Voters: []coordinator.NodeID{1, 2, 3, 4, 5}, Running: running}}}
+		require.Contains(t, c.Diagnose().Effect, want)
+	}
+}

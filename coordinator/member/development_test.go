@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -42,6 +43,18 @@ func TestDevelopment_StartsEmptyWithLongTTL(t *testing.T) {
 	start(2) // the directory of a running member stays
 }
 
+func TestDevelopment_KeepsOtherDirectories(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir())
+	stopped := Config{Dir: filepath.Join(os.TempDir(), "data"), Size: 1}
+	require.NoError(t, Run(t.Context(), stopped, func(context.Context, *coordinator.Coordinator) error { return nil }))
+	starting, err := newDevelopmentDir()
+	require.NoError(t, err)
+	_, err = newDevelopmentDir()
+	require.NoError(t, err)
+	require.DirExists(t, stopped.Dir)
+	require.DirExists(t, starting)
+}
+
 func TestOpen_RefusesToRunAloneInDeployment(t *testing.T) {
 	const palisadectlEnv = "ENDPOINTS=ledger:7400|CLUSTER=ledger|CACERT=ca.pem|CERT=admin.pem|KEY=admin.key"
 	t.Setenv("TMPDIR", t.TempDir())
@@ -54,6 +67,7 @@ func TestOpen_RefusesToRunAloneInDeployment(t *testing.T) {
 	}{
 		{development, "DIR=/data|STORAGE=persistent|SEEDS=ledger:7400", "PALISADE_DIR, PALISADE_STORAGE, PALISADE_SEEDS"},
 		{development, "DIR=/data|SIZE=1", "PALISADE_DIR"},
+		{development, "LISTEN=:1|ADVERTISE=a:1", "PALISADE_LISTEN, PALISADE_ADVERTISE"},
 		{development, palisadectlEnv, ""},
 		{single, "SEEDS=ledger:7400", "PALISADE_SEEDS"},
 		{single, "DIR=/data|SIZE=1|" + palisadectlEnv, ""},

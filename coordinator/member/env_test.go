@@ -209,6 +209,7 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"SIZE=3":            "$DEVELOPMENT and $SIZE",
 			"SEEDS=a:1":         "$DEVELOPMENT and $SEEDS",
 			"LISTEN=:1":         "$DEVELOPMENT and $LISTEN",
+			"ADVERTISE=a:1":     "$DEVELOPMENT and $ADVERTISE",
 			"ENDPOINTS=a:1":     "$DEVELOPMENT and $ENDPOINTS",
 			memberEnv:           "$DEVELOPMENT and $DIR|and $STORAGE|and $SEEDS|and $CACERT|and $CERT|and $KEY",
 		},

@@ -99,3 +99,10 @@ func TestLabel(t *testing.T) {
 	c := &Catalog{Members: []Member{{ID: 1, Name: "a"}, {ID: 2, Name: "b"}, {ID: 3, Name: "b"}, {ID: 5, Name: "2"}}}
 	require.Equal(t, "a,b#3,node 4,2#5", c.Label(1, 3, 4, 5))
 }
+
+func TestIsPreferred_ParsesName(t *testing.T) {
+	c := Catalog{Settings: Settings{Size: 3}}
+	for name, want := range map[string]bool{"my-app-2": true, "app-3": false, "app-x": false, "2": false} {
+		require.Equal(t, want, c.isPreferred(Member{Name: name}), name)
+	}
+}

@@ -86,3 +86,12 @@ func TestRoundUptime_ChangesThreeTimes(t *testing.T) {
 	}
 	require.Equal(t, []time.Duration{0, time.Minute, 5 * time.Minute, time.Hour}, reported)
 }
+
+func TestChecksRecovery_NeedsVoteAndQuorum(t *testing.T) {
+	c := clusterOf(t, 1, 2, 3)
+	reports := Reports{1: {Store: c.Members[0].Store}, 4: {Store: "spare"}}
+	require.False(t, c.ChecksRecovery(1, reports))
+	reports[2] = Report{Store: c.Members[1].Store}
+	require.True(t, c.ChecksRecovery(1, reports))
+	require.False(t, c.ChecksRecovery(4, reports))
+}

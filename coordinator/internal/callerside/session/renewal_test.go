@@ -145,3 +145,21 @@ func TestSession_FitsCreditToLink(t *testing.T) {
 	require.Equal(t, 2*before, credit(time.Second, time.Second), "busy member")
 	require.InDelta(t, before/linkDivisor, credit(time.Second, 0), 1, "narrow link")
 }
+
+// See batcher.Batcher.BelowLimits.
+func TestSession_RenewalWaitsOnlyAtInflightLimit(t *testing.T) {
+	const ttl = 8 * time.Second
+	due := at(ttl / 4)
+	for inflight, renewals := range map[int]int{batcher.BaseInflight: 1, batcher.MaxInflight: 0} {
+		fx := newFixture(t)
+		s := fx.session
+		s.Acquire(1, waitFor("k", ttl), 0)
+		fx.settle(0)
+		for range inflight {
+			s.batcher.BuildEmpty(0, 0, s.cfg.Nonce()).RetryAt = never
+		}
+		next, _ := s.Next(due)
+		require.Equal(t, renewals > 0, next <= due, "%d in flight", inflight)
+		require.Len(t, only[Send](fx.flush(due)), renewals, "%d in flight", inflight)
+	}
+}

@@ -106,7 +106,7 @@ func (cl *cluster) open(id nodeID) error {
 	if cl.configure != nil {
 		cl.configure(&cfg)
 	}
-	cfg.Endpoint = cl.endpoint(transport.Identity{Cluster: "test", Node: uint64(id)}, cfg.Listen)
+	cfg.Endpoint = cl.endpoint(transport.Identity{Cluster: cfg.Cluster, Node: uint64(id)}, cfg.Listen)
 	h, err := Open(cl.t.Context(), cfg)
 	if err != nil {
 		cfg.Endpoint.Close()
@@ -311,5 +311,31 @@ func TestQuery_MinIndex(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		cl.network.HealAll()
 		require.Equal(t, seen, index(lagging, protocol.Query{MinIndex: seen}))
+	})
+}
+
+func TestWaitHandover_EndsOnceClusterIsLost(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.configure = func(cfg *Config) { cfg.Ephemeral = true }
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		n := cl.nodes[1]
+		canceled, cancel := context.WithCancel(t.Context())
+		cancel()
+		mayExit := func(progress time.Duration) bool {
+			time.Sleep(election)
+			synctest.Wait() // a round would overwrite the progress
+			require.NoError(t, n.in().id.Update(func(s *datadir.State) bool {
+				s.Retiring.Lasted = progress
+				return true
+			}))
+			return n.WaitHandover(canceled) == nil
+		}
+		cl.stop(3)
+		n.BeginHandover()
+		require.False(t, mayExit(time.Second), "the quorum needs this member")
+		cl.stop(2)
+		require.False(t, mayExit(0), "the others may return")
+		require.True(t, mayExit(time.Second))
 	})
 }

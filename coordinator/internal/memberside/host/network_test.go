@@ -3,7 +3,9 @@ package host
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -34,6 +36,43 @@ func TestServe_ClientsReachOnlyRelay(t *testing.T) {
 		defer member.Close()
 		_, _, err := member.Dial(t.Context(), address(1), "other", nil)
 		require.ErrorContains(t, err, `unknown service "other"`)
+	})
+}
+
+func TestServe_RejectedMemberRefusesClients(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		refuses := func(caller transport.Identity) bool {
+			endpoint := cl.endpoint(caller, "caller")
+			defer endpoint.Close()
+			_, reply, err := endpoint.Dial(t.Context(), address(1), protocol.ServiceRelay, nil)
+			require.NoError(t, err)
+			return strings.Contains(string(reply), "cannot join the others")
+		}
+		client := transport.Identity{Cluster: "test", Client: "worker"}
+		cl.configure = func(cfg *Config) {
+			cfg.WrapRejection = func(*netstream.RejectedError) error { return &protocol.PeerRejectedError{} }
+		}
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		cl.stop(2)
+		cl.wipe(3)
+		time.Sleep(election)
+		require.False(t, refuses(client), "no peer has rejected it")
+
+		cl.start(2)
+		cl.configure = func(cfg *Config) { cfg.Cluster = "other" }
+		cl.start(3)
+		time.Sleep(5 * election)
+		require.False(t, refuses(client), "it has a quorum")
+
+		cl.stop(2)
+		cl.waitFor(func() bool { return refuses(client) })
+		require.False(t, refuses(admin))
+		require.False(t, refuses(transport.Identity{Cluster: "test", Node: 2}))
+
+		cl.nodes[1].SetReady() // its own settings are then known to work
+		cl.waitFor(func() bool { return cl.nodes[1].Health().FoundDown })
+		require.False(t, refuses(client), "the cluster is down")
 	})
 }
 
