@@ -181,8 +181,8 @@ func (c *Coordinator) noRouteError(g *group, peers []protocol.Peer) error {
 // locks through the others meanwhile, as a spare does. [Coordinator.Ready] can thus still fail.
 //
 // If the deadline of ctx passes in an outage, the error wraps [ErrUnavailable] and names any
-// members that are unreachable or rejected the handshake. WaitAvailable fails without waiting for ctx
-// if the members are low on disk space, after a fatal error, if the seeds have rejected this
+// members that are unreachable or rejected the handshake. WaitAvailable fails without waiting for
+// ctx if the members are low on disk space, after a fatal error, if the seeds have rejected this
 // client, or if the cluster does not allow the process's TTL.
 func (c *Coordinator) WaitAvailable(ctx context.Context) error {
 	if err := checkContext(ctx, "WaitAvailable"); err != nil {

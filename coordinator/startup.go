@@ -45,12 +45,12 @@ const (
 // answer but commit nothing. Time alone never suffices: a process is not ready while its own
 // seeds, certificate or network may be what keeps it from the cluster, so the rollout of such a
 // mistake stops. A few mistakes, such as a wrong port, look exactly like an outage and do not stop
-// their rollout; see "A rollout during an outage" in docs/operations.md.
+// their rollout; see "Mistakes that do not stop a rollout" in docs/operations.md.
 //
 // Until the process is ready, the error says what it waits for. Afterwards Ready fails only
-// with [ErrClosed], once the process begins to stop. Unlike [Coordinator.Available], it thus keeps a
-// service reachable while the cluster has no quorum. Do not use it as a startup probe, which would
-// kill a member that needs long to catch up.
+// with [ErrClosed], once the process begins to stop. Unlike [Coordinator.Available], it thus keeps
+// a service reachable while the cluster has no quorum. Do not use it as a startup probe, which
+// would kill a member that needs long to catch up.
 func (c *Coordinator) Ready() error {
 	if c.stopping.Load() {
 		return &Error{"Ready", "", OutcomeNotApplied, cmp.Or(c.closedErr(), ErrClosed)}

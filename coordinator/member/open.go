@@ -48,8 +48,8 @@ func Run(ctx context.Context, cfg Config, work func(context.Context, *coordinato
 
 // Open starts a member. With an empty data directory, the member joins the cluster
 // that runs at Config.Seeds, or else bootstraps a new one. Open does not wait for
-// other nodes; use [coordinator.Coordinator.WaitAvailable] for that. ctx applies only to startup. The
-// caller must eventually call Coordinator.Run, Shutdown or Close.
+// other nodes; use [coordinator.Coordinator.WaitAvailable] for that. ctx applies only to startup.
+// The caller must eventually call Coordinator.Run, Shutdown or Close.
 //
 // Open reads and verifies the member's store, which is a subdirectory of Config.Dir. If that is
 // corrupt, or no longer belongs to the cluster, Open continues with an empty one. The process then

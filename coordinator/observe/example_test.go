@@ -2,13 +2,16 @@ package observe_test
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"log"
 	"net/http"
 	"net/netip"
 	"os"
 	"os/signal"
+	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -47,4 +50,47 @@ func ExampleOptions() {
 		return nil
 	}
 	http.Handle("/palisade/", http.StripPrefix("/palisade", observe.Install(&cfg.Observers, options)))
+}
+
+// These come from your program.
+var (
+	db              *sql.DB
+	schemaIsCurrent func(context.Context, *sql.DB) bool
+	migrate         func(context.Context, *coordinator.Lease) error
+	serve           func(context.Context, *coordinator.Coordinator) error
+)
+
+// This program migrates its database under a lock, and is ready only afterwards.
+func ExampleOptions_ready() {
+	cfg, err := member.ConfigFromEnv()
+	if err != nil {
+		log.Fatal(err)
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop)
+	var migrated atomic.Bool
+	handler := observe.Install(&cfg.Observers, observe.Options{Ready: func(context.Context) error {
+		if !migrated.Load() {
+			return errors.New("waiting for the migrations")
+		}
+		return nil
+	}})
+	go func() { log.Fatal(http.ListenAndServe(":8080", handler)) }()
+	err = member.Run(ctx, cfg, func(ctx context.Context, c *coordinator.Coordinator) error {
+		for !schemaIsCurrent(ctx, db) {
+			err := c.Do(ctx, "migrations", migrate) // migrate checks the schema again
+			if ctx.Err() != nil {
+				return nil
+			}
+			if err != nil {
+				log.Print("migration failed: ", err)
+				time.Sleep(time.Second)
+			}
+		}
+		migrated.Store(true) // observe.Options.Ready fails until this is set
+		return serve(ctx, c)
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
 }

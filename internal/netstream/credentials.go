@@ -85,11 +85,13 @@ func (c *credentials) sameChain(other *credentials) bool {
 func (c *credentials) checkReplacement(next *credentials, usages []x509.ExtKeyUsage) error {
 	checks := []func(*credentials) error{
 		(*credentials).checkValidity,
-		func(c *credentials) error { return c.checkUsages(usages) },
-		func(c *credentials) error { return c.checkTrusted(usages) },
+		func(checked *credentials) error { return checked.checkUsages(usages) },
+		func(checked *credentials) error { return checked.checkTrusted(usages) },
 	}
+	// The certificates of the peers may come from another CA than this process's. If a renewal of
+	// that CA is not valid yet, the checks above pass, but this process would reject those peers.
 	for _, root := range next.rootList {
-		checks = append(checks, func(c *credentials) error { return c.checkRootValidity(root) })
+		checks = append(checks, func(checked *credentials) error { return checked.checkRootValidity(root) })
 	}
 	for _, check := range checks {
 		if err := check(next); err != nil && check(c) == nil {

@@ -325,12 +325,17 @@ func (c *cluster) settle() {
 		c.check(i < 5000, "the cluster does not settle")
 		c.sync()
 		done, copies, steps := len(c.Status(c.reports(), c.elapsed).Pending) == 0, c.copies, len(c.trace)
-		repairs := c.AutoRepair.Totals
+		before := c.Catalog
 		if !c.round() {
 			return
 		}
-		// An exchange is not pending during its delay, because the member may return.
-		exchanged := c.AutoRepair.Totals[RepairExchange] > repairs[RepairExchange]
+		// An exchange is not pending during its delay, because the member may return. The
+		// handover of a preferred member has a delay too.
+		exchanged := slices.ContainsFunc(c.AutoRepair.Recent, func(r Repair) bool {
+			m, _ := c.Member(r.Node)
+			delayed := r.Kind == RepairExchange || r.Kind == RepairHandover && m.Stopping && c.isPreferred(m)
+			return r.Version > before.Version && delayed
+		})
 		c.check(!done || exchanged || c.copies == copies && len(c.trace) == steps, "replicas changed although nothing was pending")
 	}
 }

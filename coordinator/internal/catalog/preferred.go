@@ -9,7 +9,7 @@ import (
 // pods from 0, and both restarts and removes them from the highest number down. If all pods were
 // equally good members:
 //
-//  1. Pods 0 to 2 vote, and pods 3 to 5 are spares. In a rollout, each member hands over to a spare.
+//  1. Pods 0 to 2 vote, and pods 3 to 5 are spares. In a rollout, each member hands over.
 //  2. The StatefulSet is scaled to zero for the night, and to three in the morning.
 //  3. The data is on the volumes of pods 3 to 5, so there is no quorum.
 //
@@ -38,12 +38,12 @@ func (c *Catalog) preferredFirst(a, b Member) int {
 	return falseFirst(!c.isPreferred(a), !c.isPreferred(b))
 }
 
-// keepsVote reports whether m, which is stopping, exits without a handover even if there is a spare.
-// If it does not return, it is exchanged like any member that is unreachable.
+// keepsVote reports whether m, which is stopping, exits without a handover even if there is a
+// spare. If it does not return, it is exchanged like any member that is unreachable.
 //
 // Only one voter of a group may do so. Two pods that are evicted together would otherwise take the
 // quorum with them. So would two machines that merely have such names, and are stopped for good.
 func (c *Catalog) keepsVote(m Member, reports Reports) bool {
-	_, found := c.findUnreliablePeer(m.ID, reports)
-	return c.isPreferred(m) && m.isCandidate() && !m.Unwanted && !found
+	_, hasUnreliablePeer := c.findUnreliablePeer(m.ID, reports)
+	return c.isPreferred(m) && m.isCandidate() && !m.Unwanted && !hasUnreliablePeer
 }

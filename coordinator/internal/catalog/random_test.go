@@ -185,6 +185,10 @@ func (c *cluster) heal() bool {
 		if !quorum() {
 			return false
 		}
+		// A member that stops without a handover exits, and must be replaced like a failed one.
+		if m, found := find(c.Members, func(m Member) bool { return m.Stopping && c.keepsVote(m, c.reports()) }); found {
+			delete(c.up, m.ID)
+		}
 		s := c.Status(c.reports(), 0)
 		c.check(len(s.Pending) == 0 || slices.ContainsFunc(s.Pending, func(p Pending) bool { return p.Blocked != "" }), "stuck without a reason")
 		failed := slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.Problem != "" })

@@ -159,7 +159,8 @@ func (c *Catalog) isJoining(node NodeID) bool {
 }
 
 // exchangeReason says why the candidate m should be exchanged, and how long that must have been so.
-// The reason is empty if m should stay.
+// The reason is empty if m should stay. A stopping member that keeps its vote is judged like one
+// that is not stopping: it stays while it runs, and is unreachable once it has exited.
 func (c *Catalog) exchangeReason(m Member, reports Reports) (reason string, delay time.Duration) {
 	var brief, replaceAfter time.Duration
 	for _, other := range c.Members {
@@ -220,6 +221,10 @@ func (c *Catalog) chooseMembers(reports Reports, times Times) {
 		if !ok {
 			continue
 		}
+		kind := RepairExchange
+		if m.Unwanted || m.Stopping && !c.keepsVote(m, reports) {
+			kind = RepairHandover
+		}
 		m.Exchange = fmt.Sprintf("%s replaces %s, because %s", c.Label(successor.ID), c.Label(m.ID), reason)
 		if m.Unwanted || c.isJoining(m.ID) {
 			m.Leaving = true
@@ -229,10 +234,6 @@ func (c *Catalog) chooseMembers(reports Reports, times Times) {
 			}
 		}
 		c.setMember(m)
-		kind := RepairExchange
-		if m.Stopping || m.Unwanted {
-			kind = RepairHandover
-		}
 		c.recordRepair(kind, m.ID, times, m.Exchange)
 	}
 }
@@ -322,7 +323,7 @@ func (c *Catalog) sizeWarnings(reports Reports) []Warning {
 			Kind:     WarnSoleMember,
 			Problem:  "Size is 1, and a spare cannot replace a sole member",
 			Effect:   "each rollout stops the locks, as does a failure of that member; on ephemeral storage, all leases end too",
-			NextStep: fmt.Sprintf("run at least %[1]d processes, run `palisadectl member resize %[1]d`, and then set Size to %[1]d", max(minReplicas, c.Replicas)),
+			NextStep: fmt.Sprintf("run at least %[1]d processes, run `palisadectl member resize %[1]d`, and then set PALISADE_SIZE=%[1]d", max(minReplicas, c.Replicas)),
 		}}
 	}
 	return nil
@@ -402,7 +403,9 @@ func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 	switch {
 	case !self.Stopping && c.HasQuorum(reports):
 		return "waiting for the cluster to record that this member is stopping"
-	case !reports[node].Ephemeral && !c.canHandOver(self, reports), c.keepsVote(self, reports):
+	case !reports[node].Ephemeral && !c.canHandOver(self, reports):
+		return ""
+	case c.keepsVote(self, reports):
 		return ""
 	case len(c.spares(reports)) > 0:
 		return "waiting for a spare to replace this member"

@@ -20,36 +20,37 @@ func (w Warning) LogAttrs() []any {
 	return []any{"kind", w.Kind, "cause", w.Problem, "effect", w.Effect, "next_step", w.NextStep}
 }
 
-// WarningKinds lists every kind of warning. docs/runbooks.md describes them.
-var WarningKinds []string
-
-func defineKind(kind string) string {
-	WarningKinds = append(WarningKinds, kind)
-	return kind
-}
-
 // The kinds of warnings. Scripts and alerts depend on the values, so they must not change.
-var (
-	WarnSecondCluster          = defineKind("second_cluster")
-	WarnSharedZone             = defineKind("shared_zone")
-	WarnMissingZone            = defineKind("missing_zone")
-	WarnSettingNotApplied      = defineKind("setting_not_applied")
-	WarnSoleMember             = defineKind("sole_member")
-	WarnTooFewMembers          = defineKind("too_few_members")
-	WarnLowDisk                = defineKind("low_disk")
-	WarnStarved                = defineKind("starved")
-	WarnElectionTimeoutsDiffer = defineKind("election_timeouts_differ")
-	WarnBadPolicyFile          = defineKind("bad_policy_file")
-	WarnPoliciesDiffer         = defineKind("policies_differ")
-	WarnTokenCounterAhead      = defineKind("token_counter_ahead")
-	WarnSilentAddress          = defineKind("silent_address")
-	WarnUnlistedProcess        = defineKind("unlisted_process")
-	WarnUnresolvedSeed         = defineKind("unresolved_seed")
-	WarnFailedStore            = defineKind("failed_store")
-	WarnSettingsDiffer         = defineKind("settings_differ")
-	WarnTooFewProcesses        = defineKind("too_few_processes")
-	WarnManualRecovery         = defineKind("manual_recovery")
+const (
+	WarnSecondCluster          = "second_cluster"
+	WarnSharedZone             = "shared_zone"
+	WarnMissingZone            = "missing_zone"
+	WarnSettingNotApplied      = "setting_not_applied"
+	WarnSoleMember             = "sole_member"
+	WarnTooFewMembers          = "too_few_members"
+	WarnLowDisk                = "low_disk"
+	WarnStarved                = "starved"
+	WarnElectionTimeoutsDiffer = "election_timeouts_differ"
+	WarnBadPolicyFile          = "bad_policy_file"
+	WarnPoliciesDiffer         = "policies_differ"
+	WarnTokenCounterAhead      = "token_counter_ahead"
+	WarnSilentAddress          = "silent_address"
+	WarnUnlistedProcess        = "unlisted_process"
+	WarnUnresolvedSeed         = "unresolved_seed"
+	WarnFailedStore            = "failed_store"
+	WarnSettingsDiffer         = "settings_differ"
+	WarnTooFewProcesses        = "too_few_processes"
+	WarnManualRecovery         = "manual_recovery"
 )
+
+// WarningKinds lists every kind of warning. docs/runbooks.md describes them.
+var WarningKinds = []string{
+	WarnSecondCluster, WarnSharedZone, WarnMissingZone, WarnSettingNotApplied,
+	WarnSoleMember, WarnTooFewMembers, WarnLowDisk, WarnStarved,
+	WarnElectionTimeoutsDiffer, WarnBadPolicyFile, WarnPoliciesDiffer, WarnTokenCounterAhead,
+	WarnSilentAddress, WarnUnlistedProcess, WarnUnresolvedSeed, WarnFailedStore,
+	WarnSettingsDiffer, WarnTooFewProcesses, WarnManualRecovery,
+}
 
 // secondClusterWarnings warns if any process reports another cluster of this name. Possibly only
 // one process has seeds that lead there, and an operator may ask any other.
@@ -89,7 +90,7 @@ func (c *Catalog) settingWarnings(reports Reports) (warnings []Warning) {
 			Kind:     WarnSettingNotApplied,
 			Problem:  fmt.Sprintf("%s is %v in all processes, but %v in the cluster", d.field, d.ours, d.theirs),
 			Effect:   fmt.Sprintf("the cluster still uses %v, and a recovery would use %v", d.theirs, d.ours),
-			NextStep: fmt.Sprintf("if you want %[1]v, run %[2]s; if you want %[3]v, set %[4]s=%[3]v in all processes", d.ours, command, d.theirs, d.variable),
+			NextStep: fmt.Sprintf("if you want %[1]v, set %[2]s=%[1]v in all processes; if you want %[3]v, run %[4]s", d.theirs, d.variable, d.ours, command),
 		})
 	}
 	return warnings

@@ -19,7 +19,7 @@ func TestWarningKinds_AreDocumented(t *testing.T) {
 
 func TestSettingWarnings(t *testing.T) {
 	const none = `^\[\]$`
-	const replace = "recover --replace`, which ends all leases.*"
+	const replace = ".*recover --replace`, which ends all leases"
 	const spare = 4
 	for name, tc := range map[string]struct {
 		want   string
@@ -28,13 +28,13 @@ func TestSettingWarnings(t *testing.T) {
 		"same":          {none, func(*Catalog, *Bootstrap) {}},
 		"recovered":     {none, func(c *Catalog, _ *Bootstrap) { c.Generation = 1 }},
 		"lower MaxTTL":  {none, func(_ *Catalog, b *Bootstrap) { b.MaxTTL = time.Second }},
-		"higher MaxTTL": {replace + "PALISADE_MAX_TTL=1m0s", func(_ *Catalog, b *Bootstrap) { b.MaxTTL = time.Hour }},
-		"groups":        {replace + "PALISADE_GROUPS=2", func(_ *Catalog, b *Bootstrap) { b.Groups = 8 }},
-		"replicas":      {replace + "PALISADE_REPLICAS=0", func(_ *Catalog, b *Bootstrap) { b.Replicas = 3 }},
-		"size 1":        {replace + "PALISADE_SIZE=3", func(_ *Catalog, b *Bootstrap) { b.Size = 1 }},
+		"higher MaxTTL": {"PALISADE_MAX_TTL=1m0s" + replace, func(_ *Catalog, b *Bootstrap) { b.MaxTTL = time.Hour }},
+		"groups":        {"PALISADE_GROUPS=2" + replace, func(_ *Catalog, b *Bootstrap) { b.Groups = 8 }},
+		"replicas":      {"PALISADE_REPLICAS=0" + replace, func(_ *Catalog, b *Bootstrap) { b.Replicas = 3 }},
+		"size 1":        {"PALISADE_SIZE=3" + replace, func(_ *Catalog, b *Bootstrap) { b.Size = 1 }},
 		"size 5":        {"if you want 5, run `palisadectl member resize 5`", func(_ *Catalog, b *Bootstrap) { b.Size = 5 }},
 		"resized":       {"if you want 5, set PALISADE_SIZE=5", func(c *Catalog, _ *Bootstrap) { c.Size = 5 }},
-		"size that Replicas forbids": {replace + "PALISADE_SIZE=3", func(c *Catalog, b *Bootstrap) {
+		"size that Replicas forbids": {"PALISADE_SIZE=3" + replace, func(c *Catalog, b *Bootstrap) {
 			c.Replicas = 3
 			b.Size = 5
 		}},

@@ -171,7 +171,7 @@ func (c *Catalog) zoneWarnings() (warnings []Warning) {
 			Kind:     WarnMissingZone,
 			Problem:  fmt.Sprintf("some members (%s) have no zone", c.Label(unknown...)),
 			Effect:   "each of them counts as a zone of its own",
-			NextStep: "set Config.Zone on all members",
+			NextStep: "set PALISADE_ZONE on all members",
 		})
 	}
 	return warnings

@@ -85,5 +85,5 @@ func (h *Host) logNewStore(id *datadir.Identity) {
 	if id.State().Discarded == datadir.Removed {
 		level = slog.LevelInfo // the routine result of a removal
 	}
-	h.log.Log(h.ctx, level, "continuing with an empty store; the previous one is deleted once this node is a ready member again", args...)
+	h.log.Log(h.ctx, level, "continuing with an empty store; the previous one is deleted once this node is a member that has caught up", args...)
 }

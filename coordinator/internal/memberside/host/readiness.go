@@ -91,7 +91,7 @@ func (r *readiness) step(ctx context.Context) (retry bool) {
 	return behind > 0
 }
 
-// deleteOldStores is called when the member has become ready. A quorum has then committed a catalog
+// deleteOldStores is called when the member has caught up. A quorum has then committed a catalog
 // in which the member has no replica in another store, and no later catalog can give it one.
 func (r *readiness) deleteOldStores() {
 	deleted, err := r.catalogs.id.DeleteOldStores()
