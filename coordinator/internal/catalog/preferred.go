@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -38,6 +39,14 @@ func (c *Catalog) preferredFirst(a, b Member) int {
 	return falseFirst(!c.isPreferred(a), !c.isPreferred(b))
 }
 
+// isExpectedBack reports whether m is preferred, and pod 0 of its StatefulSet is a member. People
+// also name machines app-1, app-2 and so on, and stop them for good. Those should hand over as
+// usual. If m is a pod after all, it gets its vote back.
+func (c *Catalog) isExpectedBack(m Member) bool {
+	first := strings.TrimRight(m.Name, "0123456789") + "0"
+	return c.isPreferred(m) && slices.ContainsFunc(c.Members, func(other Member) bool { return other.Name == first })
+}
+
 // keepsVote reports whether m, which is stopping, exits without a handover even if there is a
 // spare. If it does not return, it is exchanged like any member that is unreachable.
 //
@@ -45,5 +54,5 @@ func (c *Catalog) preferredFirst(a, b Member) int {
 // quorum with them. So would two machines that merely have such names, and are stopped for good.
 func (c *Catalog) keepsVote(m Member, reports Reports) bool {
 	_, hasUnreliablePeer := c.findUnreliablePeer(m.ID, reports)
-	return c.isPreferred(m) && m.isCandidate() && !m.Unwanted && !hasUnreliablePeer
+	return c.isExpectedBack(m) && m.isCandidate() && !m.Unwanted && !hasUnreliablePeer
 }

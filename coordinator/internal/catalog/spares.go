@@ -172,7 +172,7 @@ func (c *Catalog) exchangeReason(m Member, reports Reports) (reason string, dela
 		return "an operator has removed it", 0
 	case c.AutoRepair.Disabled:
 		return "", 0
-	case m.Stopping && !c.isPreferred(m):
+	case m.Stopping && !c.isExpectedBack(m):
 		return "its process is stopping", 0
 	case m.Stopping && !c.keepsVote(m, reports):
 		// If the StatefulSet is being scaled to zero, the spares are about to stop too. They must

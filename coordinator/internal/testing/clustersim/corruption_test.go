@@ -191,7 +191,7 @@ func (r *run) restartOnLowDisk(n *node) effect {
 			status := n.process.Coordinator.Status().Member
 			require.ErrorIs(r.t, status.DiskErr, coordinator.ErrDiskSpace)
 			warnings := admin.DescribeLocal(n.process.Coordinator).Warnings
-			if want := fmt.Sprintf("node-%d is in low-disk mode", n.id); !status.Spare && !strings.Contains(fmt.Sprint(warnings), want) {
+			if want := n.podName() + " is in low-disk mode"; !status.Spare && !strings.Contains(fmt.Sprint(warnings), want) {
 				return fmt.Errorf("the warnings are %q", warnings)
 			}
 			return n.process.Controls.CatchUp(ctx)

@@ -173,7 +173,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		err = p.Connect(cfg)
 	} else {
 		cfg := member.Config{
-			Dir: n.Dir, Storage: member.Persistent, Cluster: clusterName, Seeds: seeds, Size: r.size,
+			Name: n.podName(), Dir: n.Dir, Storage: member.Persistent, Cluster: clusterName, Seeds: seeds, Size: r.size,
 			Groups: p.layout.groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(),
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}
@@ -311,3 +311,7 @@ func (r *run) stopped(n *node) {
 	r.reached.addProcess(n.process)
 	n.process = nil
 }
+
+// podName returns the name of a member or a spare. It counts from 0 like a StatefulSet, so that the
+// first nodes are preferred members.
+func (n *node) podName() string { return fmt.Sprint("ledger-", n.id-1) }

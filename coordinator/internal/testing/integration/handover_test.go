@@ -144,10 +144,7 @@ func TestHandover_RepairOffStopsRollout(t *testing.T) {
 func TestHandover_MembersWithVolumesStopOneByOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
-		d.create(4, func(cfg *member.Config) {
-			cfg.Storage = member.Persistent
-			cfg.Name = "machine" // not the name of a preferred member
-		})
+		d.create(4, func(cfg *member.Config) { cfg.Storage = member.Persistent })
 		d.requireSettled(3, gracePeriod)
 		for i, pod := range d.pods {
 			start := time.Now()
