@@ -70,6 +70,11 @@ const (
 	withoutHandover = `  - target: {name: ledger, kind: Deployment}
     patch: '[{"op": "add", "path": "/spec/template/spec/containers/0/command", "value": ["sh", "-c", "trap exit TERM; service & wait"]}]'
 `
+	// withFullSurge continues testPatches. The README advises it for the release that adds
+	// Palisade.
+	withFullSurge = `  - target: {name: ledger, kind: Deployment}
+    patch: '[{"op": "replace", "path": "/spec/strategy/rollingUpdate/maxSurge", "value": "100%"}]'
+`
 	// withoutPalisade continues testPatches. Its pods are in the Service, but do not listen.
 	withoutPalisade = `  - target: {name: ledger, kind: Deployment}
     patch: |
@@ -193,7 +198,7 @@ func testScaling(n *namespace) {
 
 func testAddsPalisade(n *namespace) {
 	n.apply(withoutPalisade)
-	n.install()
+	n.requireWritesAfter("the apply", func() { n.apply(withFullSurge) })
 }
 
 func testSlowJob(n *namespace) {
