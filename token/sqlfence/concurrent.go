@@ -190,7 +190,7 @@ func (g *Guard[Tx]) lockRegistrations(ctx context.Context, tx Conn, writes []tok
 func unregister(ctx context.Context, db database, tx Conn, resource string) error {
 	for _, statement := range db.queries().unregister {
 		if _, err := tx.Exec(ctx, statement, resource); err != nil {
-			return fmt.Errorf("sqlfence: delete registration: %w", err)
+			return fmt.Errorf("sqlfence: delete registration: %w", wrapLockTimeout(err))
 		}
 	}
 	return nil

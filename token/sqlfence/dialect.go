@@ -18,7 +18,8 @@ const (
 	PostgreSQL Dialect = 1 + iota
 	// SQLite is SQLite 3.35 or later.
 	SQLite
-	// MySQL is MySQL 8.0 or MariaDB 10.6 or later, with InnoDB tables.
+	// MySQL is MySQL 8.0 or MariaDB 10.6 or later, with InnoDB tables. In a cluster such as Galera,
+	// all writers must use the same node.
 	MySQL
 )
 
@@ -36,9 +37,10 @@ func (d Dialect) String() string {
 }
 
 // Retryable reports whether err is a conflict with another transaction: a serialization failure, a
-// deadlock, a MySQL lock wait timeout, an SQLite busy error, a snapshot that [Fence] finds too old,
-// or [ErrContended]. The error may come from Fence, another statement or the commit. Roll back, and
-// run the whole transaction again after a short delay.
+// deadlock, a MySQL lock wait timeout, PostgreSQL's lock_timeout while waiting for the fence, an
+// SQLite busy error, a snapshot that [Fence] finds too old, or [ErrContended]. The error may come
+// from Fence, another statement or the commit. Roll back, and run the whole transaction again after
+// a short delay.
 func (d Dialect) Retryable(err error) bool {
 	db := d.database(0)
 	return errors.Is(err, ErrContended) || db != nil && isConflict(db, err)

@@ -35,11 +35,13 @@
 //
 // The guard cannot detect writes that bypass it.
 //
+// All writers must use one database node. The fence relies on row locks, which clusters with
+// several writable nodes, such as Galera, do not share.
+//
 // A holder that pauses inside its transaction blocks the next holder until
-// PostgreSQL ends the session; see [Config.IdleTimeout]. MySQL has no
-// per-transaction timeout, so set idle_transaction_timeout (MariaDB) or
-// wait_timeout (MySQL) for the session. SQLite has a single write lock per file
-// and no such timeout.
+// PostgreSQL ends the session; see [Config.IdleTimeout]. That does not happen while the holder
+// sends data, as with COPY FROM. MySQL needs timeouts in the DSN. SQLite has a single write lock
+// per file and no such timeout. "Paused holders" in docs/fencing/sql.md has the settings.
 //
 // On MySQL, a deadlock or DDL ends the transaction, and later statements commit
 // one by one without a fence. Stop at the first error, and do not run DDL.

@@ -137,7 +137,7 @@ func (c fakeConn) run(statement string, args []driver.NamedValue) (result rows, 
 			highest, _ := previous.(int64)
 			s.fences[resource] = max(highest, arg(2).(int64))
 			c.f.limit = arg(0)
-			result.values = []driver.Value{previous, int64(0), c.f.limit}
+			result.values = []driver.Value{previous, int64(0)}
 		case postgresLockFloor:
 			result.values = []driver.Value{int64(0)}
 		case postgresMark:

@@ -26,11 +26,11 @@ import (
 // to avoid deadlocks.
 //
 // After Fence, PostgreSQL ends the session if tx is idle for 30 seconds ([DefaultIdleTimeout])
-// between two statements, even if the lease is still held. That keeps a paused holder from blocking
-// the next one for ever. To allow more, set idle_in_transaction_session_timeout for the role or the
-// connection, or run this in tx:
+// between two statements, or leaves a result unread for that long, even if the lease is still held.
+// That keeps a paused holder from blocking the next one for ever. To allow more, set
+// palisade.idle_timeout in the connection string, or run this in tx before Fence:
 //
-//	SET LOCAL idle_in_transaction_session_timeout = '5min'
+//	SET LOCAL palisade.idle_timeout = '5min'
 //
 // On any error, Fence rolls back all of tx, including writes made before the call
 // or outside a savepoint, so a later Commit fails. It returns:
@@ -45,8 +45,8 @@ import (
 // return a conflict, except at read committed on PostgreSQL. After the rollback, Fence then commits
 // the raised fence alone, so the retry succeeds. An earlier [Guard.Accept] avoids that conflict.
 //
-// For one key, Fence runs one statement on PostgreSQL, and a second if the key has no fence yet. It
-// runs two on SQLite, and up to seven on MySQL.
+// For one key, Fence runs one statement on PostgreSQL, a second if the key has no fence yet, and
+// four more if it has to wait. It runs two on SQLite, and up to seven on MySQL.
 func Fence(ctx context.Context, tx *sql.Tx, d Dialect, lease token.Lease) error {
 	if tx == nil {
 		return fmt.Errorf("%w: tx is nil", token.ErrInvalid)
@@ -60,7 +60,8 @@ func FenceWithDriver(ctx context.Context, tx Transaction, d Dialect, lease token
 	if err != nil {
 		tx.Rollback(ctx)
 	}
-	return guard.WithContextError(ctx, withMigrateHint(wrapTxDone(err)))
+	err = guard.WithContextError(ctx, withMigrateHint(wrapTxDone(err)))
+	return withBlockedHint(err)
 }
 
 func fenceCallerTx(ctx context.Context, tx Conn, d Dialect, lease token.Lease) error {
@@ -195,11 +196,8 @@ func raiseChecked(ctx context.Context, db database, tx Conn, w token.Write, r ru
 	if sqlState(err) == postgresSerializationFailure || mysqlNumber(err) == mysqlRecordChanged {
 		err = fmt.Errorf("%w: %w", errOldSnapshot, err)
 	}
-	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("%w (if another transaction of this lease holds the fence of %.64q, use DoConcurrent for both)", err, w.Resource)
-	}
 	if err != nil {
-		return fence{}, fmt.Errorf("sqlfence: raise fence: %w", err)
+		return fence{}, fmt.Errorf("sqlfence: raise fence: %w", wrapLockTimeout(err))
 	}
 	return previous, previous.check(w, r)
 }

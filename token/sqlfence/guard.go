@@ -40,9 +40,13 @@ type Config struct {
 	// IdleTimeout limits the time between statements of a guarded transaction. When it expires,
 	// PostgreSQL ends the session and rolls back, so that a paused holder cannot block the next one
 	// indefinitely. That also ends a healthy job, so raise it if yours waits that long inside a
-	// transaction. An existing nonzero idle_in_transaction_session_timeout takes precedence. The
-	// resolution is one millisecond, and zero means DefaultIdleTimeout. It must be zero for other
-	// dialects; see the package documentation for MySQL.
+	// transaction. The same limit applies to a result that is left unread.
+	//
+	// If the session has a shorter idle_in_transaction_session_timeout, that applies instead. The
+	// setting palisade.idle_timeout, in the connection string for example, overrides both.
+	//
+	// The resolution is one millisecond, and zero means DefaultIdleTimeout. It must be zero for
+	// other dialects; see docs/fencing/sql.md for MySQL.
 	IdleTimeout time.Duration
 }
 
@@ -432,7 +436,7 @@ func queryReceipt(ctx context.Context, c Conn, query string, w token.Write) (_ t
 	var value []byte
 	args := []any{w.Resource, string(w.IdempotencyKey)}
 	if _, err := queryRow(ctx, c, query, args, &found, &column, &value); err != nil {
-		return token.Receipt{}, false, fmt.Errorf("sqlfence: read receipt: %w", err)
+		return token.Receipt{}, false, fmt.Errorf("sqlfence: read receipt: %w", wrapLockTimeout(err))
 	}
 	if !found {
 		return token.Receipt{}, false, nil

@@ -105,7 +105,7 @@ func TestGuard_InvalidArguments(t *testing.T) {
 // The first write creates the fence and the second locks it. Both set the
 // timeout.
 func TestDo_SetsIdleTimeout(t *testing.T) {
-	for set, want := range map[time.Duration]string{0: "30000", time.Minute: "60000"} {
+	for set, want := range map[time.Duration]string{0: "30000ms", time.Minute: "60000ms"} {
 		f, g := fakeGuard(t, Config{IdleTimeout: set})
 		for range 2 {
 			_, err := g.Do(context.Background(), write(5, ""), writes("text", ""))

@@ -54,8 +54,11 @@ ON DUPLICATE KEY UPDATE token = token`
 	return q
 }()
 
-// mysqlRecordChanged is ER_CHECKREAD, from MariaDB's innodb_snapshot_isolation.
-const mysqlRecordChanged = 1020
+// Error numbers.
+const (
+	mysqlRecordChanged   = 1020 // ER_CHECKREAD, from MariaDB's innodb_snapshot_isolation
+	mysqlLockWaitTimeout = 1205 // ER_LOCK_WAIT_TIMEOUT
+)
 
 func (mysql) queries() *queries { return mysqlQueries }
 
@@ -141,7 +144,7 @@ func mysqlNumber(err error) int { return driverCode(err, "Number", "SQLState") }
 func (mysql) retryable(err error) bool {
 	switch mysqlNumber(err) {
 	case mysqlRecordChanged,
-		1205, // ER_LOCK_WAIT_TIMEOUT
+		mysqlLockWaitTimeout,
 		1213, // ER_LOCK_DEADLOCK
 		1412: // ER_TABLE_DEF_CHANGED
 		return true

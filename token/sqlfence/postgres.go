@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	_ "embed" // the schema
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"time"
@@ -40,11 +41,11 @@ WHERE resource = $1 AND token = $2 AND pg_try_advisory_xact_lock_shared(` + advi
 }()
 
 const (
-	// postgresSetTimeout sets a transaction-local idle timeout of $1 milliseconds, unless one is
-	// set.
-	postgresSetTimeout = `CASE WHEN current_setting('idle_in_transaction_session_timeout') = '0'
-THEN set_config('idle_in_transaction_session_timeout', $1, true) END`
-	postgresMark      = `SELECT txid_current()::text, ` + postgresSetTimeout
+	// postgresMark also stores the idle timeout in palisade.idle_timeout. If the write function
+	// then calls Fence for a second lease, that call does not replace Config.IdleTimeout by the
+	// default.
+	postgresMark = `SELECT txid_current()::text, set_config('palisade.idle_timeout', ` + postgresIdleSetting + `, true)
+WHERE ` + postgresSetTimeouts + ` IS NOT NULL`
 	postgresCheckMark = `SELECT 1 WHERE txid_current_if_assigned()::text = $1`
 
 	// postgresRaise never returns an old fence. If it has to wait for a writer, it then updates the
@@ -58,10 +59,14 @@ THEN set_config('idle_in_transaction_session_timeout', $1, true) END`
 	//
 	// It must not search palisade_fence with a SELECT or an UPDATE. At serializable, those take a
 	// predicate lock on a page of the index, which conflicts with inserts of neighboring keys.
-	postgresRaise = `INSERT INTO palisade_fence AS f (resource, token) VALUES ($2, $3)
+	//
+	// It returns no row if another transaction has the fence's advisory lock; see idle.go.
+	postgresRaise = `INSERT INTO palisade_fence AS f (resource, token) SELECT $2::text, $3::bigint
+WHERE CASE WHEN ` + postgresSetTimeouts + ` IS NOT NULL
+THEN pg_try_advisory_xact_lock(hashtextextended($2, ` + postgresFenceSeed + `)) END
 ON CONFLICT (resource) DO UPDATE
 SET previous = coalesce(f.token, 0), token = greatest(f.token, excluded.token), at = excluded.at
-RETURNING previous, registered, ` + postgresSetTimeout
+RETURNING previous, registered`
 	// postgresLockFloor is a statement of its own, because a subquery slows postgresRaise even when
 	// it does not run.
 	postgresLockFloor = `SELECT token FROM palisade_floor WHERE bucket = $1 FOR SHARE`
@@ -72,9 +77,19 @@ func (postgres) queries() *queries { return postgresQueries }
 func (p postgres) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
 	var column any
 	var registered int64
-	args := []any{p.idleMilliseconds(), w.Resource, int64(w.Token)}
-	if _, err := queryRow(ctx, tx, postgresRaise, args, &column, &registered, new(any)); err != nil {
+	args := []any{p.idleSetting(), w.Resource, int64(w.Token)}
+	raised, err := queryRow(ctx, tx, postgresRaise, args, &column, &registered)
+	if err == nil && !raised {
+		if err := waitForFence(ctx, tx, w.Resource); err != nil {
+			return fence{}, err
+		}
+		raised, err = queryRow(ctx, tx, postgresRaise, args, &column, &registered)
+	}
+	if err != nil {
 		return fence{}, err
+	}
+	if !raised {
+		return fence{}, fmt.Errorf("%w: palisade_fence ignored a write; remove its triggers", ErrCorrupt)
 	}
 	hasRow := column != nil
 	var floor sql.Null[int64]
@@ -88,12 +103,13 @@ func (p postgres) raise(ctx context.Context, tx Conn, w token.Write) (fence, err
 	return previous, err
 }
 
-func (p postgres) idleMilliseconds() string {
-	return strconv.FormatInt(p.idleTimeout.Milliseconds(), 10)
+// idleSetting returns the idle timeout in a form that is valid as a setting and as an interval.
+func (p postgres) idleSetting() string {
+	return strconv.FormatInt(p.idleTimeout.Milliseconds(), 10) + "ms"
 }
 
 func (p postgres) mark(ctx context.Context, tx Conn) (mark string, err error) {
-	_, err = queryRow(ctx, tx, postgresMark, []any{p.idleMilliseconds()}, &mark, new(any))
+	_, err = queryRow(ctx, tx, postgresMark, []any{p.idleSetting()}, &mark, new(any))
 	return mark, err
 }
 
@@ -134,9 +150,12 @@ func (postgres) restart(ctx context.Context, tx Conn) error {
 
 // SQLSTATE codes.
 const (
+	postgresInvalidText          = "22P02"
 	postgresInFailedTransaction  = "25P02"
 	postgresSerializationFailure = "40001"
 	postgresDeadlock             = "40P01"
+	postgresLockNotAvailable     = "55P03"
+	postgresQueryCanceled        = "57014"
 )
 
 // sqlStater is implemented by the errors of pgx and lib/pq.
@@ -151,7 +170,8 @@ func sqlState(err error) string {
 }
 
 func (postgres) retryable(err error) bool {
-	return slices.Contains([]string{postgresSerializationFailure, postgresDeadlock}, sqlState(err))
+	state := sqlState(err)
+	return state == postgresSerializationFailure || state == postgresDeadlock || errors.Is(err, errLockTimeout)
 }
 
 // notCommitted matches the error classes raised by deferred constraints, triggers and transaction

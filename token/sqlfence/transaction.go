@@ -33,7 +33,7 @@ func (g *Guard[Tx]) transaction(ctx context.Context, level sql.IsolationLevel, w
 	tx := g.driver.Adapt(native)
 	defer tx.Rollback(ctx)
 	if err := work(native, tx); err != nil {
-		return err
+		return withBlockedHint(err)
 	}
 	if ctx.Err() != nil {
 		return fmt.Errorf("sqlfence: before commit: %w", ctx.Err())
