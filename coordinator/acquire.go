@@ -45,8 +45,8 @@ import (
 // If ctx ends while the request is queued, the error text names a holder. It omits
 // the holder if the process switched members before it learned that the request was queued.
 //
-// After 5 seconds in the queue, Acquire logs one warning that names a holder. A process logs about
-// 10 such warnings a minute at most.
+// In development mode, Acquire logs one warning that names a holder after 5 seconds in the queue. A
+// process logs about 10 such warnings a minute at most.
 //
 // Acquire costs one Raft commit, which concurrent requests to the group share.
 func (c *Coordinator) Acquire(ctx context.Context, key string, opts ...AcquireOption) (*Lease, error) {
@@ -563,8 +563,7 @@ func (cl *call) markCompleted() {
 }
 
 const (
-	// longWait is the time in a queue after which a call logs who holds its key. It is well below
-	// DefaultTTL, so that the record also explains a wait for the lease of a crashed process.
+	// longWait is the time in a queue after which a call logs who holds its key.
 	longWait = 5 * time.Second
 	// longWaitLogsPerMinute keeps thousands of waiters from filling the log.
 	longWaitLogsPerMinute = 10
@@ -572,17 +571,22 @@ const (
 
 // logLongWait logs who holds the call's keys. Acquire waits without a time limit, so a program
 // whose key is never released would otherwise hang without a message.
+//
+// It runs only in development mode. In production, long waits are normal for the standbys of an
+// election and the callers of a busy semaphore.
 func (cl *call) logLongWait() {
 	g := cl.group
 	if g.view.err() != nil || !g.c.longWaitLogs.Allow() {
 		return
 	}
-	_, cause := cl.blockers()
-	if g.failing() { // the key may have been released since
-		cause = fmt.Sprintf("no response from group %d; last known: %s", g.id, cause)
+	key := cl.owner.keys[0]
+	holders, cause := cl.blockers()
+	if len(holders) > 0 {
+		key = holders[0].Key
+		cause = holders[0].describe() // a key in the cause would bypass NormalizeKey
 	}
 	waited := time.Since(cl.began).Round(time.Second)
-	g.c.logger.Warn("still waiting for a key", "key", formatKeys(cl.owner.keys), "waited", waited, "cause", cause)
+	g.c.logger.Warn("still waiting for a key", "key", key, "waited", waited, "cause", cause)
 }
 
 // wait returns the call's result. It cancels the call if ctx is done, abort delivers an error,

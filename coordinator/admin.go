@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -23,6 +24,15 @@ type adminCalls struct{ c *Coordinator }
 
 // adminHolder has an unexported name, so that Coordinator can embed it.
 type adminHolder = bridge.AdminHolder
+
+// Elections implements bridge.Admin.
+func (a adminCalls) Elections() *bridge.Elections { return &a.c.elections }
+
+// Logger implements bridge.Admin.
+func (a adminCalls) Logger() *slog.Logger { return a.c.logger }
+
+// Redaction implements bridge.Admin.
+func (a adminCalls) Redaction() *bridge.Redaction { return a.c.events.redaction }
 
 // ChangeCatalog implements bridge.Admin.
 func (a adminCalls) ChangeCatalog(ctx context.Context, op string, ch catalog.Change) error {

@@ -49,6 +49,7 @@ type Coordinator struct {
 	events   *dispatcher
 	dedup    dedupTable
 
+	elections    bridge.Elections
 	longWaitLogs *rate.Limiter // see call.logLongWait
 
 	configuredElection time.Duration // bridge.Member.ElectionTimeout, or 0 on a client
@@ -302,7 +303,7 @@ func (c *Coordinator) disconnect() {
 // during Shutdown applies its own, shorter limit, and Shutdown does not report the leases that it
 // ends.
 func (c *Coordinator) Shutdown(ctx context.Context) error {
-	if err := c.drain(ctx); err != nil {
+	if _, err := c.drain(ctx); err != nil {
 		return errors.Join(err, c.close(leaveGroups))
 	}
 	if _, ok := ctx.Deadline(); !ok {
@@ -338,16 +339,18 @@ func (c *Coordinator) waitHandover(ctx context.Context) {
 
 // drain stops accepting requests, and waits for the holders.
 // If ctx is done first, the error names a lease that was not released.
-func (c *Coordinator) drain(ctx context.Context) error {
+//
+// If it fails, it also returns the first key of a lease that was not released.
+func (c *Coordinator) drain(ctx context.Context) (key string, err error) {
 	requests := c.stopAccepting(ErrClosed)
 	c.beginHandover()
 	for _, s := range requests {
 		if err := s.drain(ctx); err != nil {
-			return s.error("Shutdown", OutcomeApplied, err)
+			return s.keys[0], s.error("Shutdown", OutcomeApplied, err)
 		}
 	}
 	c.waitReleases(ctx, requests)
-	return nil
+	return "", nil
 }
 
 // releaseElections limits waitReleases, in election timeouts. It allows for the loss of a leader.
@@ -392,8 +395,8 @@ func (c *Coordinator) Close() error {
 func (c *Coordinator) closeAfterHandover(limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), bridge.DrainTimeout)
 	defer cancel()
-	if err := c.drain(ctx); err != nil {
-		c.logger.Warn("closing with leases that were not released; their keys stay locked until their TTL passes", "cause", err)
+	if key, err := c.drain(ctx); err != nil {
+		c.logger.Warn("closing with leases that were not released; their keys stay locked until their TTL passes", "key", key, "cause", err)
 	}
 	handover, cancelHandover := context.WithTimeout(context.Background(), limit)
 	defer cancelHandover()

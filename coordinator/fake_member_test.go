@@ -227,7 +227,8 @@ func TestDrain_WaitsForSlowRelease(t *testing.T) {
 		require.NoError(t, err)
 		b.setFault(1, func(apply func(), _ func(error)) { time.AfterFunc(c.electionTimeout()/2, apply) })
 		require.NoError(t, lease.ReleaseAsync())
-		require.NoError(t, c.drain(t.Context()))
+		_, drainErr := c.drain(t.Context())
+		require.NoError(t, drainErr)
 		require.True(t, wait.IsClosed(lease.s.finishedChan()))
 	})
 }

@@ -339,7 +339,7 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 			}
 			cl.queued.Store(&e)
 			cl.markConflict()
-			if cl.longWait == nil && !cl.completed {
+			if g.c.development && cl.longWait == nil && !cl.completed {
 				cl.longWait = time.AfterFunc(longWait, cl.logLongWait)
 			}
 		}

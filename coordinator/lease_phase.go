@@ -158,6 +158,7 @@ func (s *leaseState) transitionLocked(trigger leaseTrigger) error {
 	if hooks.PanicOnBug.Load() {
 		panic(err)
 	}
-	s.c.logger.Error("lease is in an unexpected state; please report this bug", "key", formatKeys(s.keys), "cause", err)
+	// err names no key. As a string, it is logged in full even with NormalizeKey.
+	s.c.logger.Error("lease is in an unexpected state; please report this bug", "key", s.keys[0], "cause", err.Error())
 	return err
 }

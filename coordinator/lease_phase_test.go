@@ -30,7 +30,7 @@ func TestLeaseState_InvalidTransition(t *testing.T) {
 	c := newCoordinator(ClientConfig{}.withDefaults(), statemachine.Process{Node: 1}, hooks.From(t.Context()))
 	defer c.events.close()
 	c.logger = slog.New(slog.NewTextHandler(&log, nil))
-	s := c.newLeaseState(&request{values: t.Context()})
+	s := c.newLeaseState(&request{keys: []string{"key"}, values: t.Context()})
 	require.Panics(t, func() { _ = s.deliver() }, "in tests")
 
 	hooks.PanicOnBug.Store(false)

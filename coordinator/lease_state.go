@@ -805,7 +805,7 @@ func (s *leaseState) reportLeak() {
 	// parts no longer changes once a caller has the lease.
 	s.parts[0].group.inputs.Add(func(*session.Session, clock.Instant) {
 		tok, _ := s.token(s.keys[0])
-		s.c.logger.Warn("lease was garbage collected without Release; its keys stay locked", "key", formatKeys(s.keys), "token", tok)
+		s.c.logger.Warn("lease was garbage collected without Release; its keys stay locked", "key", s.keys[0], "token", tok, "keys", len(s.keys))
 	})
 }
 

@@ -29,8 +29,9 @@ const (
 type dispatcher struct {
 	observers   []*subscriber
 	propagators []TracePropagator
-	logs        *subscriber  // nil if logging is disabled
-	logger      *slog.Logger // never nil and never blocks
+	logs        *subscriber       // nil if logging is disabled
+	logger      *slog.Logger      // never nil and never blocks
+	redaction   *bridge.Redaction // nil if keys are not hidden
 }
 
 func newDispatcher(observers []Observer, logger *slog.Logger) *dispatcher {
@@ -43,6 +44,9 @@ func newDispatcher(observers []Observer, logger *slog.Logger) *dispatcher {
 		if r, ok := o.(bridge.LoggerReceiver); ok {
 			r.SetLogger(logger)
 		}
+		if r, ok := o.(bridge.RedactingObserver); ok && d.redaction == nil {
+			d.redaction = r.Redaction()
+		}
 	}
 	minLevel := slog.Level(math.MinInt)
 	if logger == nil {
@@ -50,7 +54,7 @@ func newDispatcher(observers []Observer, logger *slog.Logger) *dispatcher {
 		minLevel = slog.LevelWarn
 	}
 	if logger.Handler() != slog.DiscardHandler {
-		d.logs = newSubscriber(logWriter{logger}, logBacklog, 0)
+		d.logs = newSubscriber(logWriter{logger, d.redaction}, logBacklog, 0)
 		d.logger = slog.New(&asyncHandler{d.logs, minLevel, logger.Handler})
 	}
 	return d
@@ -235,7 +239,10 @@ type logEvent struct {
 func (*logEvent) event() {}
 
 // logWriter is the Observer that passes queued records to Config.Logger.
-type logWriter struct{ logger *slog.Logger }
+type logWriter struct {
+	logger    *slog.Logger
+	redaction *bridge.Redaction
+}
 
 func (w logWriter) Observe(e Event) {
 	switch e := e.(type) {
@@ -243,7 +250,7 @@ func (w logWriter) Observe(e Event) {
 		ctx := context.Background()
 		h := e.target()
 		if h.Enabled(ctx, e.record.Level) {
-			_ = h.Handle(ctx, e.record) // slog.Logger also ignores this error
+			_ = h.Handle(ctx, w.redaction.Record(e.record)) // slog.Logger also ignores this error
 		}
 	case *DroppedEvent:
 		w.logger.Warn("dropped log records because the handler was too slow", "count", e.Events)
@@ -271,6 +278,7 @@ func (c *Coordinator) newEventState(r *request) *eventState {
 		RequestID: r.id,
 		TTL:       c.leaseTTL(r),
 		Access:    r.access(r.keys[0]),
+		Election:  r.election,
 		Context:   r.values,
 	}
 	if r.view.router.Connected() {

@@ -30,6 +30,8 @@ type acquireOptions struct {
 
 	shared, hasPermits, hasMinHold, hasLockDelay, hasTTL bool
 	exclusive, hasWaitTimeout, hasMaxHold, hasID         bool
+
+	election bool // see RequestMeta.Election
 }
 
 // Mode determines which leases can hold a key at the same time.

@@ -20,6 +20,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/logs"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -305,32 +306,50 @@ func TestConnect_ShortDeadlinesAreNoOutage(t *testing.T) {
 	})
 }
 
-func TestAcquire_LogsLongWaitOnce(t *testing.T) {
+const longWaitMessage = "still waiting for a key"
+
+func TestAcquire_LogsNoLongWaitInProduction(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		const message = "still waiting for a key"
 		var log startupLog
-		cluster := harness.New(t, 3, oneGroup)
-		holder := cluster.Node(2)
-		lease, err := holder.Coordinator().Acquire(t.Context(), "report")
+		c := locktest.New(t, 1, locktest.WithLogger(log.logger())).Node(1).Coordinator()
+		_, err := c.Acquire(t.Context(), "report")
 		require.NoError(t, err)
-		c := cluster.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Logger = log.logger() }).Coordinator()
+		_, err = c.Acquire(t.Context(), "report", coordinator.WithWaitTimeout(20*time.Second))
+		require.ErrorIs(t, err, coordinator.ErrLocked)
+		require.Empty(t, log.records(t, longWaitMessage))
+	})
+}
+
+func TestAcquire_LogsLongWaitOnceInDevelopment(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir())
+	synctest.Test(t, func(t *testing.T) {
+		var log startupLog
+		hideKeys := logs.New(log.logger(), logs.Options{NormalizeKey: func(string) string { return "hidden" }})
+		cfg := member.Config{Development: true, Name: "laptop", Logger: log.logger(), Observers: []coordinator.Observer{hideKeys}}
+		c, err := member.Open(t.Context(), cfg)
+		require.NoError(t, err)
+		defer c.Close()
+		keys := []string{"{secret}/a", "{secret}/b"}
+		lease, err := c.Acquire(t.Context(), keys[1])
+		require.NoError(t, err)
 		waitFor := func(d time.Duration) {
-			_, err := c.Acquire(t.Context(), "report", coordinator.WithWaitTimeout(d))
+			_, err := c.AcquireAll(t.Context(), keys, coordinator.WithWaitTimeout(d))
 			assert.ErrorIs(t, err, coordinator.ErrLocked)
 		}
 
 		waitFor(4 * time.Second)
 		waitFor(20 * time.Second)
-		found := log.records(t, message)
+		found := log.records(t, longWaitMessage)
 		require.Len(t, found, 1)
 		require.Equal(t, "WARN", found[0].Level)
-		require.Contains(t, found[0].Cause, fmt.Sprintf("held by %v with token %v", processOf(holder), lease.Token()))
+		require.Contains(t, found[0].Cause, fmt.Sprintf("held by laptop with token %v", lease.Token()))
+		require.NotContains(t, log.String(), "secret")
 
 		var waiters sync.WaitGroup
 		for range 100 {
 			waiters.Go(func() { waitFor(6 * time.Second) })
 		}
 		waiters.Wait()
-		require.Len(t, log.records(t, message), 1+10)
+		require.Len(t, log.records(t, longWaitMessage), 1+10)
 	})
 }

@@ -51,6 +51,8 @@ func (m *Machine) indexed(front *queueEntry) bool {
 	return found == front
 }
 
+// violated returns the error for an invariant. Name requests in it, and not keys: the errors of
+// Load are logged, and keys may be sensitive.
 func violated(invariant int, format string, args ...any) error {
 	return fmt.Errorf("statemachine: invariant %d: %s", invariant, fmt.Sprintf(format, args...))
 }
@@ -271,10 +273,10 @@ func (c *checker) claims(r *request) error {
 	for i := range claims {
 		s := &claims[i]
 		if s.request != r || s.prev == nil {
-			return violated(4, "request %v: entry for key %q has inconsistent links", r.id(), s.name)
+			return violated(4, "request %v: an entry has inconsistent links", r.id())
 		}
 		if s.isHeld() == (r.phase == waiting) || s.isHeld() && !s.isFront() && !s.prev.isHeld() {
-			return violated(1, "lease %v is not a holder of key %q", r.id(), s.name)
+			return violated(1, "lease %v is not a holder of one of its keys", r.id())
 		}
 		if s.isFront() {
 			c.fronts = append(c.fronts, s)
@@ -320,10 +322,10 @@ func (c *checker) keys() error {
 	entries := 0
 	for _, front := range c.fronts {
 		if !c.fresh && !c.m.index.tree.Has(front.name) {
-			return violated(8, "key %q is not in the ordered index", front.name)
+			return violated(8, "a key of %v is not in the ordered index", front.request.id())
 		}
 		if !c.fresh && !c.m.indexed(front) {
-			return violated(1, "key %q is not indexed to its first request %v", front.name, front.request.id())
+			return violated(1, "a key is not indexed to its first request %v", front.request.id())
 		}
 		n := 0
 		waiters := int32(0)
@@ -338,23 +340,23 @@ func (c *checker) keys() error {
 				continue // already checked by claims
 			}
 			if s.name != front.name || s.prev != last || c.m.find(r.id()) != r && c.m.delays.entries[r.token] != r {
-				return violated(4, "queue of key %q contains %v, which is not waiting for it", front.name, r.id())
+				return violated(4, "the queue of a key contains %v, which is not waiting for it", r.id())
 			}
 			if last.request.ticket >= r.ticket {
-				return violated(2, "key %q: %v is queued behind newer request %v", front.name, r.id(), last.request.id())
+				return violated(2, "%v is queued behind newer request %v", r.id(), last.request.id())
 			}
 		}
 		if front.prev != last {
-			return violated(4, "key %q has the wrong tail", front.name)
+			return violated(4, "a key of %v has the wrong tail", front.request.id())
 		}
 		if waiters != front.waiters {
-			return violated(8, "key %q has %d waiters, counted %d", front.name, front.waiters, waiters)
+			return violated(8, "a key of %v has %d waiters, counted %d", front.request.id(), front.waiters, waiters)
 		}
 		if err := c.holders(front); err != nil {
 			return err
 		}
 		if waiters > 0 && c.m.lastUncontended(front) != nil && !c.m.deferred.tree.Has(front.name) {
-			return violated(3, "key %q has waiters and a lease that is not contended", front.name)
+			return violated(3, "a key of %v has waiters and a lease that is not contended", front.request.id())
 		}
 		entries += n
 		c.lengths[int(waiters)]++
@@ -374,15 +376,15 @@ func (c *checker) holders(front *queueEntry) error {
 		allowed := h.allows(e.access()) && (e == front || e.prev == h.last)
 		switch {
 		case !front.mode.sharesQueueWith(e.mode) || e.isHeld() && !allowed:
-			return violated(1, "key %q: %v conflicts with earlier requests", e.name, e.request.id())
+			return violated(1, "%v conflicts with earlier requests", e.request.id())
 		case e.isHeld():
 			h = holderSet{e, h.count + 1, h.weight + e.weight()}
 		case allowed != (e.state == entryEligible):
-			return violated(3, "key %q: eligibility of %v is wrong", e.name, e.request.id())
+			return violated(3, "eligibility of %v is wrong", e.request.id())
 		}
 	}
 	if h != c.m.holderSet(front) {
-		return violated(8, "key %q: holder totals differ from the holders", front.name)
+		return violated(8, "a key of %v: holder totals differ from the holders", front.request.id())
 	}
 	if front.isHeld() && front.mode != Exclusive {
 		c.holderSets++

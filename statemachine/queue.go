@@ -132,7 +132,7 @@ func (m *Machine) promote(e *queueEntry) {
 func (m *Machine) addHolder(front, e *queueEntry) {
 	h := m.holderSet(front)
 	if m.firstWaiter(front) != e || !h.allows(e.access()) {
-		panicf("key %q cannot be granted to %v", e.name, e.request.id())
+		panicf("a key cannot be granted to %v", e.request.id())
 	}
 	e.state = entryHeld
 	if e != front && e.request.isUncontended() {

@@ -297,9 +297,9 @@ func (l *loader) linkClaims(r *request) error {
 		case !(holderSet{}).allows(s.access()):
 			return violated(10, "request %v is invalid", r.id())
 		case inUse && (front.isHeld() && front.mode != s.mode || !l.m.holderSet(front).allows(s.access())):
-			return fmt.Errorf("key %q is held by both %v and %v", s.name, front.request.id(), r.id())
+			return fmt.Errorf("a key is held by both %v and %v", front.request.id(), r.id())
 		case inUse && front.waiters > 0:
-			return violated(2, "key %q: lease %v is queued behind waiter %v", s.name, r.id(), front.prev.request.id())
+			return violated(2, "lease %v is queued behind waiter %v", r.id(), front.prev.request.id())
 		}
 		if !inUse {
 			l.keys = append(l.keys, s.name)

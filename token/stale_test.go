@@ -11,7 +11,7 @@ import (
 func TestStaleError_Advice(t *testing.T) {
 	for _, given := range []token.Token{9, 4999} {
 		err := &token.StaleError{Resource: "r", Given: given, Highest: 5000}
-		require.ErrorContains(t, err, "only one lock key")
+		require.Regexp(t, "acquire it again.*only one lock key", err.Error())
 		require.NotContains(t, err.Error(), "tokens raise")
 	}
 }

@@ -93,12 +93,15 @@ func (e *StaleError) Error() string {
 	if e.Given == e.Highest {
 		return fmt.Sprintf("%v: resource %s rejected token %s: already used", ErrStale, clip(e.Resource), e.Given)
 	}
-	// A guard cannot tell an old lease from a mistake, so the advice is conditional. The usual
-	// mistake is to lock a key for each customer, and to use one resource name for all. Raising the
-	// tokens hides that only until the next write, and cannot be undone, so the text does not
-	// suggest it.
+	// A guard cannot tell an old lease from a mistake, so the advice is conditional. A new
+	// token overcomes a single write from another cluster, because tokens follow the clock.
+	//
+	// The usual mistake is to lock a key for each customer, and to use one resource name for all.
+	// Raising the tokens hides that only until the next write, and cannot be undone, so the text
+	// does not suggest it.
 	return fmt.Sprintf("%v: resource %s rejected token %s: highest accepted is %s "+
-		"(if the lease is still held, check that only one lock key protects the resource, and that the lease is exclusive; see docs/fencing.md)",
+		"(if the lease is still held, acquire it again; if this repeats, "+
+		"check that only one lock key protects the resource, in exclusive mode; see docs/fencing.md)",
 		ErrStale, clip(e.Resource), e.Given, e.Highest)
 }
 

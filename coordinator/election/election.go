@@ -11,6 +11,8 @@
 //
 // A paused leader can resume after the next leader was elected. Send the term with every write,
 // and check it at the resource; see package [token].
+//
+// Package logs records the start and end of each term, and package metrics shows who leads.
 package election
 
 import (
@@ -77,7 +79,17 @@ func (e *Election) Campaign(ctx context.Context, value string) (lease *coordinat
 		return nil, err
 	}
 	defer func() { e.end(lease) }()
-	return e.c.Acquire(ctx, e.key, e.options(value)...)
+
+	elections := bridge.AdminOf(e.c).Elections()
+	candidate := elections.Add(e.key)
+	lease, err = e.c.Acquire(ctx, e.key, e.options(value)...)
+	if err != nil {
+		elections.Remove(candidate)
+		return nil, err
+	}
+	candidate.Lead(lease.Context())
+	context.AfterFunc(lease.Context(), func() { elections.Remove(candidate) })
+	return lease, nil
 }
 
 // Resign ends the term that the last Campaign won, if any, so that the next candidate can be
@@ -102,7 +114,7 @@ func (e *Election) Resign(ctx context.Context) error {
 	return nil
 }
 
-// Bounds of the exponential backoff after a failed campaign.
+// Bounds of the exponential backoff after a failed campaign or a stale token.
 const (
 	minBackoff = 50 * time.Millisecond
 	maxBackoff = 5 * time.Second
@@ -114,7 +126,10 @@ const (
 //
 //   - If the lease is lost or revoked, Run cancels lead's context with the lease's error as the
 //     cause. It ignores lead's result and campaigns again, behind the other candidates.
-//   - If lead returns while it is still the leader, Run returns its result, which may be nil.
+//   - If lead returns an error that wraps [token.ErrStale] while it is still the leader, Run logs
+//     a warning, resigns, and campaigns again for a higher token. While new tokens are stale too,
+//     the delay between campaigns grows from 50 milliseconds to 5 seconds.
+//   - If lead returns anything else while it is still the leader, even nil, Run returns that.
 //   - If ctx is done, or the Coordinator starts to shut down, Run cancels lead's context. It
 //     returns the context's error or [coordinator.ErrClosed], unless lead fails with another
 //     error. Shutdown waits for lead to return.
@@ -143,25 +158,43 @@ func (e *Election) Run(ctx context.Context, value string, lead func(context.Cont
 		}
 	}()
 
+	process := bridge.AdminOf(e.c)
+	candidate := process.Elections().Add(e.key)
+	defer process.Elections().Remove(candidate)
+
 	for backoff := minBackoff; running.Err() == nil; {
 		var lease *coordinator.Lease
+		var elected time.Time
 		err := e.c.Do(running, e.key, func(ctx context.Context, l *coordinator.Lease) error {
 			lease = l
+			elected = time.Now()
+			candidate.Lead(l.Context())
 			return lead(ctx, l)
 		}, e.options(value)...)
 		switch {
 		case lease != nil && lease.State() == coordinator.StateLost: // err may be about another lease
 			backoff = minBackoff
+			continue
+		case lease != nil && errors.Is(err, token.ErrStale):
+			// Suppose that a process of another cluster, such as a developer's, writes once to the
+			// leader's database. Tokens follow the clock, so the fence now exceeds the tokens of
+			// the leader and of all queued candidates. If Run returned the error, it would end in
+			// each of them in turn, although a new request gets a token above the fence.
+			process.Elections().StaleTerms.Add(1)
+			process.Logger().Warn("the leader's token is stale; campaigning again", "key", e.key, "token", lease.Token(), "cause", err)
+			if time.Since(elected) > maxBackoff {
+				backoff = minBackoff
+			}
 		case running.Err() != nil && (err == nil || bridge.IsCancellation(running, err)):
+			continue
 		case lease != nil || !isTemporary(err):
 			return err
-		default:
-			select {
-			case <-time.After(backoff/2 + rand.N(backoff/2)):
-			case <-running.Done():
-			}
-			backoff = min(2*backoff, maxBackoff)
 		}
+		select {
+		case <-time.After(backoff/2 + rand.N(backoff/2)):
+		case <-running.Done():
+		}
+		backoff = min(2*backoff, maxBackoff)
 	}
 	if err := ctx.Err(); err != nil {
 		return err
@@ -174,8 +207,10 @@ func isTemporary(err error) bool {
 		errors.Is(err, coordinator.ErrLeaseLost) || errors.Is(err, coordinator.ErrRevoked)
 }
 
+var asElection = bridge.AsElection.(coordinator.AcquireOption)
+
 func (e *Election) options(value string) []coordinator.AcquireOption {
-	return append(slices.Clip(e.opts), coordinator.WithSingleHolder(), coordinator.WithMetadata(value))
+	return append(slices.Clip(e.opts), coordinator.WithSingleHolder(), coordinator.WithMetadata(value), asElection)
 }
 
 // begin reserves the Election for Campaign or Run.

@@ -266,6 +266,57 @@ func TestRun_CampaignsAgain(t *testing.T) {
 	})
 }
 
+// A candidate gets its token when it joins the queue, so those of the standbys are stale too.
+func TestRun_ReplacesStaleTokens(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 1)
+		var candidates []candidate
+		for i := range 3 {
+			candidates = append(candidates, f.run(newElection(f.admin), ""))
+			synctest.Wait()
+			f.awaitWaiters(i)
+		}
+		var guard token.Guard
+		fence := f.awaitWaiters(2).Waiters[1].Token + 1
+		require.NoError(t, guard.Accept(token.Write{Resource: key, Token: fence}))
+
+		for _, c := range candidates {
+			err := guard.Accept(receive(f, c.terms).Lease)
+			require.ErrorIs(t, err, token.ErrStale)
+			c.result <- fmt.Errorf("write: %w", err)
+			time.Sleep(100 * time.Millisecond)
+			require.Empty(t, c.done)
+		}
+		require.NoError(t, guard.Accept(receive(f, candidates[0].terms).Lease))
+	})
+}
+
+func TestRun_BacksOffWhileTokensAreStale(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 1)
+		c := f.run(newElection(f.admin), "")
+		receive(f, c.terms)
+		timeToNextTerm := func() time.Duration {
+			start := time.Now()
+			c.result <- token.ErrStale
+			receive(f, c.terms)
+			return time.Since(start)
+		}
+		require.Less(t, timeToNextTerm(), 100*time.Millisecond)
+		for range 10 {
+			require.Less(t, timeToNextTerm(), 6*time.Second)
+		}
+		require.Greater(t, timeToNextTerm(), 2*time.Second)
+
+		time.Sleep(10 * time.Second)
+		require.Less(t, timeToNextTerm(), 100*time.Millisecond, "a long term resets the backoff")
+
+		c.cancel()
+		c.result <- token.ErrStale
+		require.Equal(t, context.Canceled, receive(f, c.done))
+	})
+}
+
 func TestRun_Failover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 3)

@@ -5,8 +5,8 @@
 // # Levels
 //
 //   - Debug: routine acquires and releases, including timeouts and cancellations.
-//   - Info: leader changes, renewal recovery, and leases or requests ended by
-//     Close.
+//   - Info: leader changes, renewal recovery, the start and end of this process's terms in
+//     package election, and leases or requests ended by Close.
 //   - Warn: lost, revoked or expired leases, late releases, renewals failing for a
 //     quarter of the shortest TTL, deadlocks, unavailable groups, full queues and
 //     dropped events.
@@ -35,6 +35,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"runtime"
 	"slices"
@@ -43,7 +44,9 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/token"
 )
 
 // DefaultLinesPerMinute is the default for [Options.LinesPerMinute].
@@ -53,8 +56,13 @@ const DefaultLinesPerMinute = 60
 type Options struct {
 	// NormalizeKey, if non-nil, maps each key to the value to log, for example
 	// "order/4711" to "order/{id}". Error text that could contain keys is then
-	// omitted. Request IDs are logged unchanged. NormalizeKey is called from one
-	// goroutine per node.
+	// omitted. Request IDs, and the reason in the record "lock revoked", are logged unchanged.
+	//
+	// NormalizeKey also applies to the records that the Coordinator writes to its own Logger, and to
+	// the election keys in package metrics. For that, put the result of New into Observers without
+	// wrapping it. If several observers have a NormalizeKey, the Coordinator uses the first.
+	//
+	// NormalizeKey must be safe for concurrent use.
 	NormalizeKey func(key string) string
 	// LinesPerMinute limits each message at Info and above. If it is not positive,
 	// DefaultLinesPerMinute is used.
@@ -83,6 +91,14 @@ type observer struct {
 
 	mu      sync.Mutex
 	leaders map[int]string // the name of the last known one, by group
+}
+
+// Redaction implements bridge.RedactingObserver.
+func (o *observer) Redaction() *bridge.Redaction {
+	if o.options.NormalizeKey == nil {
+		return nil
+	}
+	return &bridge.Redaction{NormalizeKey: o.options.NormalizeKey, ErrorText: redactError}
 }
 
 // Observe implements coordinator.Observer.
@@ -154,8 +170,7 @@ func groupAttrs(group, leases int) func() []slog.Attr {
 }
 
 func (o *observer) stateChanged(e *coordinator.StateEvent) {
-	level, message := describe(e)
-	o.write(level, message, e.At, func() []slog.Attr {
+	attrs := func() []slog.Attr {
 		attrs := append(o.requestAttrs(&e.RequestMeta),
 			slog.String("from", e.From.String()), slog.String("to", e.To.String()), slog.Duration("duration", e.Duration))
 		switch e.To {
@@ -173,7 +188,15 @@ func (o *observer) stateChanged(e *coordinator.StateEvent) {
 			attrs = append(attrs, slog.String("error", text))
 		}
 		return attrs
-	})
+	}
+	level, message := describe(e)
+	o.write(level, message, e.At, attrs)
+	switch {
+	case e.Election && e.To == coordinator.StateActive:
+		o.write(slog.LevelInfo, "term started", e.At, attrs)
+	case e.Election && e.From == coordinator.StateActive:
+		o.write(slog.LevelInfo, "term ended", e.At, attrs)
+	}
 }
 
 func (o *observer) errorText(err error) string {
@@ -268,12 +291,12 @@ func (o *observer) reportSuppressed(at time.Time) {
 // sentinels are errors whose text never contains a key.
 var sentinels = []error{
 	coordinator.ErrUnavailable, coordinator.ErrQueueFull, coordinator.ErrLocked, coordinator.ErrLeaseLost, coordinator.ErrClosed,
-	coordinator.ErrRevoked, coordinator.ErrWouldDeadlock, coordinator.ErrModeMismatch,
-	context.DeadlineExceeded, context.Canceled,
+	coordinator.ErrRevoked, coordinator.ErrWouldDeadlock, coordinator.ErrModeMismatch, coordinator.ErrInvalid, coordinator.ErrPermissionDenied,
+	token.ErrStale, context.DeadlineExceeded, context.Canceled,
 }
 
 // redactError returns the parts of err that cannot contain keys: sentinel errors,
-// peer rejections and disk space errors. The result may be empty.
+// peer rejections, disk space errors and the fence that rejected a token. The result may be empty.
 func redactError(err error) string {
 	var parts []string
 	for _, known := range sentinels {
@@ -288,6 +311,10 @@ func redactError(err error) string {
 	var space *protocol.DiskSpaceError
 	if errors.As(err, &space) {
 		parts = append(parts, space.Error())
+	}
+	var stale *token.StaleError
+	if errors.As(err, &stale) {
+		parts = append(parts, fmt.Sprintf("highest accepted is %v", stale.Highest))
 	}
 	return strings.Join(parts, "; ")
 }

@@ -7,10 +7,10 @@
 //
 // Package observe does this together with the logs, probes and dashboard.
 //
-// All metric names start with palisade_. Labels never contain keys, request IDs or
-// client names, so the number of series depends only on the number of groups and
-// peers. A client omits the metrics of membership, replicas, peers and the disk, and a
-// member reports only the replicas that it hosts.
+// All metric names start with palisade_. Labels never contain request IDs or client names. The only
+// keys in them are those of up to 256 elections, after logs.Options.NormalizeKey. Otherwise the
+// number of series depends only on the number of groups and peers. A client omits the metrics of
+// membership, replicas, peers and the disk, and a member reports only the replicas that it hosts.
 //
 // The [observability guide] lists the main metrics and links to alerting rules and a
 // Grafana dashboard.
@@ -23,6 +23,7 @@ import (
 	"runtime"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -31,6 +32,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -135,6 +137,9 @@ func counter(name, help string) prometheus.Counter {
 // With package httpfence, call it from Config.OnStale:
 //
 //	OnStale: func(err *token.StaleError) { m.RecordStale(err) },
+//
+// The leader of an election need not call RecordStale. If its function returns the error,
+// Election.Run counts the term in palisade_election_stale_terms_total, which has the same alerts.
 func (m *Metrics) RecordStale(err error) error {
 	if errors.Is(err, token.ErrStale) {
 		m.staleWrites.Inc()
@@ -245,7 +250,7 @@ const tick = time.Second
 // read from c.Status at each scrape, and starts a goroutine that measures scheduling delay until
 // c.Done is closed.
 func (m *Metrics) Attach(c *coordinator.Coordinator) {
-	m.attached.Store(&statusCollector{c})
+	m.attached.Store(&statusCollector{node: c, electionLabels: map[string]bool{}})
 	go func() {
 		timer := time.NewTimer(tick)
 		defer timer.Stop()
@@ -263,7 +268,12 @@ func (m *Metrics) Attach(c *coordinator.Coordinator) {
 }
 
 // statusCollector converts a node's Status to metrics.
-type statusCollector struct{ node *coordinator.Coordinator }
+type statusCollector struct {
+	node *coordinator.Coordinator
+
+	mu             sync.Mutex
+	electionLabels map[string]bool // all that were ever exported
+}
 
 var (
 	requests       = desc("requests_in_flight", "Local requests that are waiting, held or being released.")
@@ -308,6 +318,9 @@ var (
 	replicaLag     = desc("replica_lag_entries", "Committed entries that a voter lacks; absent while it keeps up.", "group", "member")
 	replicaStalled = desc("replica_stalled", "Whether a voter that does not keep up is stalled (1) or catching up (0).", "group", "member")
 
+	leading    = desc("election_leading", "Elections with this key that this process leads; 0 on a standby.", "key")
+	staleTerms = desc("election_stale_terms_total", "Terms that Election.Run ended because the leader's fencing token was stale.")
+
 	certExpiry   = desc("certificate_expiry_timestamp_seconds", "Earliest expiry in this process's certificate chain, in Unix time.")
 	certRotateBy = desc("certificate_rotate_by_timestamp_seconds", "Unix time after which rotation of the certificate or a CA is overdue.")
 	rootsExpiry  = desc("roots_expiry_timestamp_seconds", "Earliest expiry of a trusted CA, in Unix time.")
@@ -318,6 +331,7 @@ var (
 		isClient, isSpare, available, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
 		repairEnabled, repairs, warnings,
+		leading, staleTerms,
 		certExpiry, certRotateBy, rootsExpiry,
 	}
 )
@@ -342,6 +356,10 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	total(requeues, status.Requeues)
 	total(switches, status.MemberSwitches)
 	total(droppedLogs, status.DroppedLogRecords)
+	total(staleTerms, bridge.AdminOf(s.node).Elections().StaleTerms.Load())
+	for label, n := range s.electionsLed() {
+		gauge(leading, n, label)
+	}
 	if e := status.TLSExpiry; !e.Certificate.IsZero() {
 		gauge(certExpiry, float64(e.Certificate.Unix()))
 		gauge(certRotateBy, float64(e.RotateBy.Unix()))
@@ -405,6 +423,33 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 			gauge(peerReachable, boolToFloat(p.Reachable), cluster.Label(p.NodeID))
 		}
 	}
+}
+
+// A program may have an election for each of its customers. To bound the number of series, the keys
+// after the first maxElectionLabels share one label.
+const (
+	maxElectionLabels = 256
+	otherElections    = "(other)"
+)
+
+// electionsLed returns the number of elections that the process leads, for each label that has a
+// candidate.
+func (s *statusCollector) electionsLed() map[string]float64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	process := bridge.AdminOf(s.node)
+	led := map[string]float64{}
+	for key, leads := range process.Elections().Leading() {
+		label := strings.ToValidUTF8(process.Redaction().Key(key), "\uFFFD") // as Prometheus requires
+		if len(s.electionLabels) < maxElectionLabels {
+			s.electionLabels[label] = true
+		}
+		if !s.electionLabels[label] {
+			label = otherElections
+		}
+		led[label] += boolToFloat(leads)
+	}
+	return led
 }
 
 func collectMembership(info admin.Cluster, gauge func(*prometheus.Desc, float64, ...string)) {

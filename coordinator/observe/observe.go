@@ -15,7 +15,7 @@
 // The dashboard shows keys, request IDs and the names of their holders. In Kubernetes, a port that
 // serves probes is reachable from the whole pod network, unless a NetworkPolicy restricts it. If
 // keys are sensitive, set Authorize in [Options.Dashboard]. It does not apply to the probes and
-// metrics, which contain no keys.
+// metrics. Those contain only the keys of elections, which NormalizeKey in [Options.Logs] can hide.
 package observe
 
 import (
@@ -208,6 +208,11 @@ var _ bridge.LoggerReceiver = (*observer)(nil)
 // SetLogger implements bridge.LoggerReceiver.
 func (o *observer) SetLogger(logger *slog.Logger) {
 	o.logs.Store(logs.New(logger, o.options))
+}
+
+// Redaction implements bridge.RedactingObserver.
+func (o *observer) Redaction() *bridge.Redaction {
+	return logs.New(nil, o.options).(bridge.RedactingObserver).Redaction()
 }
 
 // Attach implements coordinator.StatusObserver.

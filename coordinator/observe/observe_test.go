@@ -3,10 +3,12 @@ package observe_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -18,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/election"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -195,6 +198,125 @@ func TestInstall_Logs(t *testing.T) {
 			})
 		})
 	}
+}
+
+// newObservedMember starts a member whose NormalizeKey drops what follows a slash. It logs at level
+// Debug.
+func newObservedMember(t *testing.T) (c *coordinator.Coordinator, h *observe.Handler, log *testutil.Buffer) {
+	log = new(testutil.Buffer)
+	var options observe.Options
+	options.Logs.NormalizeKey = func(key string) string {
+		prefix, _, _ := strings.Cut(key, "/")
+		return prefix
+	}
+	cluster := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
+		h = observe.Install(&cfg.Observers, options)
+		cfg.Logger = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	}))
+	return cluster.Node(1).Coordinator(), h, log
+}
+
+func TestInstall_NoRecordBypassesNormalizeKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _, log := newObservedMember(t)
+		ctx := t.Context()
+		revoked, err := c.Acquire(ctx, "revoked/secret")
+		require.NoError(t, err)
+		_, err = c.Acquire(revoked.Context(), revoked.Key())
+		require.ErrorIs(t, err, coordinator.ErrWouldDeadlock)
+		require.NoError(t, c.Revoke(ctx, revoked.Key(), revoked.Token(), "test"))
+		<-revoked.Done()
+		require.ErrorIs(t, revoked.Release(ctx), coordinator.ErrRevoked)
+
+		_, err = c.AcquireAll(ctx, []string{"leaked/secret1", "leaked/secret2"})
+		require.NoError(t, err)
+		for !strings.Contains(log.String(), "garbage collected") {
+			runtime.GC()
+			time.Sleep(time.Second)
+		}
+		require.NoError(t, c.Close())
+
+		assert.Regexp(t, `"acquire failed".* key=revoked `, log.String())
+		assert.Regexp(t, `"lock revoked".* key=revoked `, log.String())
+		assert.Regexp(t, `garbage collected.* key=leaked `, log.String())
+		assert.Regexp(t, `closing with leases.* key=leaked `, log.String())
+		assert.NotContains(t, log.String(), "secret")
+	})
+}
+
+func leadUntilDone(ctx context.Context, _ *coordinator.Lease) error {
+	<-ctx.Done()
+	return nil
+}
+
+func TestInstall_ShowsTerms(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, h, log := newObservedMember(t)
+		requireTerms := func(started, ended int) {
+			t.Helper()
+			time.Sleep(time.Second)
+			require.Contains(t, body(h, "/metrics"), fmt.Sprintf("palisade_election_leading{key=\"shard\"} %d\n", started-ended))
+			require.Equal(t, started, strings.Count(log.String(), `INFO msg="term started" key=shard `))
+			require.Equal(t, ended, strings.Count(log.String(), `INFO msg="term ended" key=shard `))
+		}
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		blocker, err := c.Acquire(ctx, "shard/1")
+		require.NoError(t, err)
+		go func() { _ = election.New(c, "shard/1").Run(ctx, "", leadUntilDone) }()
+		requireTerms(0, 0)
+		require.NoError(t, blocker.Release(ctx))
+		requireTerms(1, 0)
+
+		second := election.New(c, "shard/2")
+		lease, err := second.Campaign(ctx, "")
+		require.NoError(t, err)
+		requireTerms(2, 0)
+		require.NoError(t, c.Revoke(ctx, lease.Key(), lease.Token(), "test"))
+		requireTerms(2, 1)
+		_, err = second.Campaign(ctx, "")
+		require.NoError(t, err)
+		requireTerms(3, 1)
+		require.NoError(t, second.Resign(ctx))
+		requireTerms(3, 2)
+
+		stop()
+		time.Sleep(time.Second)
+		require.NotContains(t, body(h, "/metrics"), "palisade_election_leading")
+	})
+}
+
+func TestInstall_LimitsElectionLabels(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, h, _ := newObservedMember(t)
+		for i := range 300 {
+			invalidUTF8 := fmt.Sprint("\xff", i)
+			go func() { _ = election.New(c, invalidUTF8).Run(t.Context(), "", leadUntilDone) }()
+		}
+		time.Sleep(time.Second)
+		require.Equal(t, 256+1, strings.Count(body(h, "/metrics"), "palisade_election_leading{"))
+		require.Contains(t, body(h, "/metrics"), `palisade_election_leading{key="(other)"} 44`)
+	})
+}
+
+func TestInstall_ReportsStaleTerms(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, h, log := newObservedMember(t)
+		require.Contains(t, body(h, "/metrics"), "\npalisade_election_stale_terms_total 0\n")
+		stale := &token.StaleError{Resource: "shard/secret", Given: 1, Highest: 2}
+		results := make(chan error, 2)
+		results <- stale
+		results <- h.RecordStale(stale)
+		close(results)
+		lead := func(context.Context, *coordinator.Lease) error { return <-results }
+		require.NoError(t, election.New(c, "shard/secret").Run(t.Context(), "", lead))
+		time.Sleep(time.Second)
+
+		require.Contains(t, body(h, "/metrics"), "\npalisade_election_stale_terms_total 2\n")
+		require.Contains(t, body(h, "/metrics"), "\npalisade_stale_writes_total 1\n")
+		require.Regexp(t, `WARN .*token is stale.* key=shard .*highest accepted is 2`, log.String())
+		require.NotContains(t, log.String(), "secret")
+	})
 }
 
 func TestInstall_Registry(t *testing.T) {

@@ -333,20 +333,25 @@ groups:
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadelaterelease
 
       - alert: PalisadeStaleWrites
-        expr: increase(palisade_stale_writes_total[10m]) > 0
+        expr: |
+          increase(palisade_stale_writes_total[10m]) > 0
+          or increase(palisade_election_stale_terms_total[10m]) > 0
         labels:
           severity: warning
         annotations:
           summary: Node {{ $labels.instance }} of {{ $labels.job }} reported writes with stale fencing tokens.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestalewrites
 
+      # The candidates of an election fail in turn, so each process may report only rarely.
       - alert: PalisadePersistentStaleWrites
-        expr: increase(palisade_stale_writes_total[5m]) > 0
+        expr: |
+          sum by (job) (increase(palisade_stale_writes_total[5m])) > 0
+          or sum by (job) (increase(palisade_election_stale_terms_total[5m])) > 0
         for: 15m
         labels:
           severity: critical
         annotations:
-          summary: Node {{ $labels.instance }} of {{ $labels.job }} has reported stale writes for 15 minutes.
+          summary: Nodes of {{ $labels.job }} have reported stale writes for 15 minutes.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepersistentstalewrites
 
   - name: palisade-acquires

@@ -764,6 +764,8 @@ tests:
     input_series:
       - series: palisade_stale_writes_total{job="w", instance="a"}
         values: 8x9 9x9
+      - series: palisade_election_stale_terms_total{job="w", instance="b"}
+        values: 0x9 1x9
     alert_rule_test:
       - alertname: PalisadeStaleWrites
         eval_time: 9m
@@ -774,23 +776,37 @@ tests:
             exp_annotations:
               summary: Node a of w reported writes with stale fencing tokens.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestalewrites
+          - exp_labels: {job: w, instance: b, severity: warning}
+            exp_annotations:
+              summary: Node b of w reported writes with stale fencing tokens.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestalewrites
 
   - name: PalisadePersistentStaleWrites
     interval: 1m
     input_series: # a stops after ten minutes
-      - series: palisade_stale_writes_total{job="w", instance="a"}
+      - series: palisade_stale_writes_total{job="v", instance="a"}
         values: 0+1x10 10x30
       - series: palisade_stale_writes_total{job="w", instance="b"}
         values: 0+1x40
+      - series: palisade_election_stale_terms_total{job="w", instance="b"} # causes no second alert
+        values: 0+1x40
+      - series: palisade_election_stale_terms_total{job="x", instance="c"} # c and d take turns
+        values: 0 1x7 2x7 3x7
+      - series: palisade_election_stale_terms_total{job="x", instance="d"}
+        values: 0x4 1x7 2x7
     alert_rule_test:
       - alertname: PalisadePersistentStaleWrites
         eval_time: 15m
       - alertname: PalisadePersistentStaleWrites
         eval_time: 16m
         exp_alerts:
-          - exp_labels: {job: w, instance: b, severity: critical}
+          - exp_labels: {job: w, severity: critical}
             exp_annotations:
-              summary: Node b of w has reported stale writes for 15 minutes.
+              summary: Nodes of w have reported stale writes for 15 minutes.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepersistentstalewrites
+          - exp_labels: {job: x, severity: critical}
+            exp_annotations:
+              summary: Nodes of x have reported stale writes for 15 minutes.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepersistentstalewrites
 
   - name: PalisadeUnavailable

@@ -5,13 +5,14 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"log/slog"
 	"sync"
 
 	"github.com/go-co-op/gocron/v2"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/election"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/token"
 )
 
 // ErrNotLeader means that an [Elector] does not allow jobs, because it is not the leader or is
@@ -25,8 +26,8 @@ var errElected = errors.New("elected")
 //
 // gocron does not tell an elector when a job ends, so the Elector waits only for jobs that are
 // wrapped with [Elector.Task]. Any other job can overlap with the next leader's jobs if it is
-// still running at [Elector.Shutdown], or when the lease is revoked. If the lease expires, every
-// running job can overlap; fence its writes with the lease's token.
+// still running at [Elector.Shutdown], or when the lease is revoked or its token is stale. If the
+// lease expires, every running job can overlap; fence its writes with the lease's token.
 //
 // Ticks are skipped while there is no leader. A change of leader can also repeat one tick, if the
 // new leader's clock is behind. Use a [Locker] if that matters.
@@ -37,8 +38,17 @@ type Elector struct {
 	err     error         // the reason; set before done is closed
 
 	mu    sync.Mutex
-	lease *coordinator.Lease // nil unless jobs are allowed
+	term  *term // nil unless jobs are allowed
 	tasks sync.WaitGroup
+}
+
+// A term is one period of leadership.
+type term struct {
+	lease *coordinator.Lease
+	// stale is canceled when a task reports that the lease's token is stale. The cause is the
+	// task's error.
+	stale     context.Context
+	markStale context.CancelCauseFunc
 }
 
 var _ gocron.Elector = (*Elector)(nil)
@@ -48,7 +58,7 @@ var _ gocron.Elector = (*Elector)(nil)
 // must eventually call Shutdown.
 //
 // The options and errors are those of [election.New] and [election.Election.Run]. An error that
-// ends the campaign later, such as that of a wait timeout, is logged to [slog.Default].
+// ends the campaign later, such as that of a wait timeout, goes to the Coordinator's Logger.
 func NewElector(ctx context.Context, c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOption) (*Elector, error) {
 	if ctx == nil || c == nil {
 		return nil, fmt.Errorf("gocronlock: %w: context or coordinator is nil", coordinator.ErrInvalid)
@@ -61,22 +71,29 @@ func NewElector(ctx context.Context, c *coordinator.Coordinator, key string, opt
 
 	go func() {
 		defer close(e.done)
-		e.err = candidate.Run(running, id, func(term context.Context, lease *coordinator.Lease) error {
-			e.setLease(lease)
+		e.err = candidate.Run(running, id, func(leading context.Context, lease *coordinator.Lease) error {
+			stale, markStale := context.WithCancelCause(context.Background())
+			defer markStale(nil)
+			e.setTerm(&term{lease, stale, markStale})
 			endWait(errElected)
-			<-term.Done()
-			e.setLease(nil)
-			// The Coordinator's shutdown also cancels term, but the scheduler may still run jobs.
+			select {
+			case <-leading.Done():
+			case <-stale.Done():
+			}
+			e.setTerm(nil)
+			// The Coordinator's shutdown also cancels leading, but the scheduler may still run
+			// jobs.
 			select {
 			case <-running.Done():
 			case <-lease.Done():
+			case <-stale.Done():
 			}
 			e.tasks.Wait()
-			return nil
+			return context.Cause(stale)
 		})
 		// gocron takes every error of IsLeader to mean that another process leads.
 		if waiting.Err() != nil && running.Err() == nil && !errors.Is(e.err, coordinator.ErrClosed) {
-			slog.Error("gocronlock: the campaign has ended, so this process will run no jobs", "key", key, "cause", e.err)
+			bridge.AdminOf(c).Logger().Error("gocronlock: the campaign has ended, so this process will run no jobs", "key", key, "cause", e.err)
 		}
 		endWait(e.err)
 	}()
@@ -97,10 +114,10 @@ func NewElector(ctx context.Context, c *coordinator.Coordinator, key string, opt
 	return e, nil
 }
 
-func (e *Elector) setLease(lease *coordinator.Lease) {
+func (e *Elector) setTerm(t *term) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.lease = lease
+	e.term = t
 }
 
 // IsLeader returns nil if this Elector is the leader, and [ErrNotLeader] otherwise. If the
@@ -113,7 +130,7 @@ func (e *Elector) IsLeader(context.Context) error {
 }
 
 func (e *Elector) check() error {
-	if e.lease != nil && e.lease.Held() && e.stopped() == nil {
+	if e.term != nil && e.term.lease.Held() && e.stopped() == nil {
 		return nil
 	}
 	select {
@@ -130,31 +147,39 @@ func (e *Elector) check() error {
 //
 // The task fails with [ErrNotLeader], without calling fn, if leadership ended after gocron checked
 // it. If the lease is lost while fn runs, the task's error wraps [coordinator.ErrLeaseLost].
+//
+// If fn's error wraps [token.ErrStale], the Elector cancels the contexts of its other tasks, waits
+// for them, and campaigns again for a higher token. It does not repeat the failed run.
 func (e *Elector) Task(fn func(context.Context, *coordinator.Lease) error) gocron.Task {
 	if fn == nil {
 		return nil // NewJob reports it
 	}
 	return gocron.NewTask(func(ctx context.Context) error {
-		lease, err := e.allow()
+		t, err := e.allow()
 		if err != nil {
 			return err
 		}
 		defer e.tasks.Done()
-		ctx, cancel := lease.Bind(ctx)
+		ctx, cancel := t.lease.Bind(ctx)
 		defer cancel()
-		err = fn(ctx, lease)
-		return errors.Join(err, lease.Err())
+		stopWatching := context.AfterFunc(t.stale, cancel)
+		defer stopWatching()
+		err = fn(ctx, t.lease)
+		if errors.Is(err, token.ErrStale) {
+			t.markStale(err)
+		}
+		return errors.Join(err, t.lease.Err())
 	})
 }
 
-func (e *Elector) allow() (*coordinator.Lease, error) {
+func (e *Elector) allow() (*term, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if err := e.check(); err != nil {
 		return nil, err
 	}
 	e.tasks.Add(1)
-	return e.lease, nil
+	return e.term, nil
 }
 
 // Shutdown stops allowing jobs, waits for those wrapped with Task, and then resigns. If ctx is

@@ -2,6 +2,8 @@ package gocronlock_test
 
 import (
 	"context"
+	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,7 +14,10 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/contrib/gocronlock"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/logs"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
 )
 
 var longTTL = coordinator.WithTTL(time.Minute)
@@ -158,6 +163,47 @@ func TestElector_CampaignsAgainAfterRevokedTaskReturns(t *testing.T) {
 
 	require.ErrorIs(t, finish(), coordinator.ErrLeaseLost)
 	testutil.Poll(t, "second term", func() bool { return e.IsLeader(ctx) == nil })
+}
+
+func TestElector_CampaignsAgainAfterStaleWrite(t *testing.T) {
+	e := newElector(t, locktest.New(t, 1).Node(1).Coordinator())
+	first, canceled, finish := startTask(t, e)
+
+	s, err := gocron.NewScheduler(gocron.WithDistributedElector(e))
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, s.Shutdown()) })
+	rejected := e.Task(func(context.Context, *coordinator.Lease) error { return token.ErrStale })
+	_, err = s.NewJob(gocron.OneTimeJob(gocron.OneTimeJobStartImmediately()), rejected)
+	require.NoError(t, err)
+	s.Start()
+
+	testutil.Poll(t, "no jobs admitted", func() bool { return e.IsLeader(t.Context()) != nil })
+	<-canceled
+	require.True(t, first.Held(), "a task is still running")
+	require.NoError(t, finish())
+	testutil.Poll(t, "second term", func() bool { return e.IsLeader(t.Context()) == nil })
+	second, _, finish := startTask(t, e)
+	require.Greater(t, second.Token(), first.Token())
+	require.NoError(t, finish())
+}
+
+func TestLogs_RespectNormalizeKey(t *testing.T) {
+	var log testutil.Buffer
+	testutil.SetDefaultLogger(t, slog.New(slog.NewTextHandler(&log, nil)))
+	c := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
+		cfg.Logger = slog.Default()
+		cfg.Observers = append(cfg.Observers, logs.New(nil, logs.Options{NormalizeKey: func(string) string { return "hidden" }}))
+	})).Node(1).Coordinator()
+	_, err := newLocker(t, c, time.Hour).Lock(t.Context(), strings.Repeat("secret", 100))
+	require.ErrorIs(t, err, coordinator.ErrInvalid)
+	_, err = c.Acquire(t.Context(), "secret", longTTL)
+	require.NoError(t, err)
+	_, err = gocronlock.NewElector(t.Context(), c, "secret", coordinator.WithWaitTimeout(2*time.Second))
+	require.NoError(t, err)
+
+	testutil.Poll(t, "end of the campaign", func() bool { return strings.Contains(log.String(), "the campaign has ended") })
+	require.Contains(t, log.String(), "skipping a tick")
+	require.NotContains(t, log.String(), "secret")
 }
 
 func TestElector_KeepsLeaseWhileCoordinatorShutsDown(t *testing.T) {

@@ -9,7 +9,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"sync"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"github.com/go-co-op/gocron/v2"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 )
 
 const (
@@ -94,7 +94,7 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 //
 // During an outage, Lock retries for three quarters of the hold described in [NewLocker]. It
 // otherwise fails like [coordinator.Coordinator.TryAcquire]. gocron does not log these errors,
-// so Lock logs all but ErrLocked and a cancellation to [slog.Default].
+// so Lock logs all but ErrLocked and a cancellation to the Coordinator's Logger.
 func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 	// A run that has lost its lease also excludes the next, or Lease would give it the new token.
 	l.mu.Lock()
@@ -109,7 +109,7 @@ func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 
 	lease, err := l.acquire(ctx, l.prefix+name)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, coordinator.ErrLocked) {
-		slog.Warn("gocronlock: skipping a tick", "job", name, "cause", err)
+		bridge.AdminOf(l.c).Logger().Warn("gocronlock: skipping a tick", "key", l.prefix+name, "cause", err)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -4,6 +4,7 @@ package bridge
 
 import (
 	"context"
+	"log/slog"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -44,6 +45,12 @@ type Admin interface {
 	// HotKeys returns protocol.Host.HotKeys for all hosted groups. They are not part of Status,
 	// which programs log and export, because keys may be sensitive.
 	HotKeys() []protocol.HotKey
+	// Elections returns the process's candidates.
+	Elections() *Elections
+	// Logger returns the process's logger, which never blocks, and applies Redaction.
+	Logger() *slog.Logger
+	// Redaction returns that of the first observer that has one, or nil.
+	Redaction() *Redaction
 	// Counters returns the totals that tests check.
 	Counters() Counters
 }
