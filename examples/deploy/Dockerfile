@@ -21,5 +21,5 @@ COPY --from=build /out/bin/ /usr/local/bin/
 # A new Docker volume gets the owner of the directory on which it is mounted.
 COPY --from=build --chown=65532:65532 /out/volumes/ /var/lib/ledger/
 USER 65532:65532
-EXPOSE 7400 8080
+EXPOSE 7400 8000 8080
 ENTRYPOINT ["/usr/local/bin/service"]

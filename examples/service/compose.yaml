@@ -80,6 +80,7 @@ services:
       PALISADE_KEY: /var/lib/ledger/certs/member.key
       GOMEMLIMIT: 900MiB # see "Memory" in docs/clients.md
     ports:
+      - 127.0.0.1::8000
       - 127.0.0.1::8080
     volumes:
       - *certs
@@ -94,7 +95,8 @@ services:
       PALISADE_CERT: /var/lib/ledger/certs/client-worker.pem
       PALISADE_KEY: /var/lib/ledger/certs/client-worker.key
     ports:
-      - 127.0.0.1:8080:8080
+      - 127.0.0.1:8000:8000 # transfers and balances
+      - 127.0.0.1:8080:8080 # probes, metrics and the dashboard
     volumes:
       - *certs
 

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -16,7 +15,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -26,6 +24,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/sqlfence/pgxfence"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
 )
@@ -34,10 +34,8 @@ const (
 	// serviceVariable makes the test binary run the service instead of the tests.
 	serviceVariable = "RUN_SERVICE"
 
-	// A member's lease outlasts every wait in the test. If a member has a successor, it has
-	// therefore resigned. The client's lease is short, so that it expires during a pause.
-	memberTTL = 10 * time.Minute
-	clientTTL = 2 * time.Second
+	// noResponse is the status of a request whose connection failed.
+	noResponse = 0
 
 	waitTimeout = time.Minute
 )
@@ -48,8 +46,6 @@ func TestMain(m *testing.M) {
 		return
 	}
 	if os.Getenv(serviceVariable) != "" {
-		// The test delays a write until the writer has a successor, however long that takes.
-		writeTimeout = memberTTL
 		main()
 		return
 	}
@@ -57,91 +53,151 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// TestService runs three members and a client as separate processes with TLS. It needs the
-// connection string of a PostgreSQL server in PALISADE_POSTGRES.
-func TestService(t *testing.T) {
-	db := newDatabase(t)
+// newCluster returns three members and a client with TLS, which have not started.
+func newCluster(t *testing.T, dsn string, ttl time.Duration) (members []*process, client *process) {
 	certDir := t.TempDir()
 	_, err := certs.Ensure(certDir, certs.Request{Cluster: "service", Member: true, Clients: []string{"worker"}})
 	require.NoError(t, err)
 	addrs := testutil.ReserveAddrs(t, 3)
-	var members []*process
 	for _, addr := range addrs {
 		members = append(members, newProcess(t, certs.Files(certDir, transport.Identity{Member: true}),
-			"DATABASE_URL="+db.dsn(db.Config().Host, db.Config().Port),
+			"DATABASE_URL="+dsn,
 			"PALISADE_DIR="+t.TempDir(),
 			"PALISADE_STORAGE=persistent",
 			"PALISADE_SEEDS="+strings.Join(addrs, ","),
 			"PALISADE_LISTEN="+addr,
 			"PALISADE_ELECTION_TIMEOUT=500ms",
-			"PALISADE_MAX_TTL="+memberTTL.String(),
-			"PALISADE_TTL="+memberTTL.String()))
+			"PALISADE_MAX_TTL="+ttl.String(),
+			"PALISADE_TTL="+ttl.String()))
 	}
-	proxy := newProxy(t, db.Config())
-	client := newProcess(t, certs.Files(certDir, transport.Identity{Client: "worker"}),
-		"DATABASE_URL="+db.dsn("127.0.0.1", proxy.port),
+	client = newProcess(t, certs.Files(certDir, transport.Identity{Client: "worker"}),
+		"DATABASE_URL="+dsn,
 		"PALISADE_ENDPOINTS="+strings.Join(addrs, ","),
-		"PALISADE_TTL="+clientTTL.String())
+		"PALISADE_TTL="+ttl.String())
+	return members, client
+}
+
+// TestService runs a cluster of separate processes. It needs the connection string of a PostgreSQL
+// superuser in PALISADE_POSTGRES.
+func TestService(t *testing.T) {
+	// A lease outlasts every wait in the test. If a leader has a successor, it has therefore resigned.
+	const ttl = 10 * time.Minute
+	db := newDatabase(t)
+	role := db.schema
+	password := rand.Text()
+	db.exec(fmt.Sprintf(`CREATE ROLE %s NOLOGIN PASSWORD '%s'; GRANT ALL ON SCHEMA %s TO %[1]s`, role, password, db.schema))
+	t.Cleanup(func() { db.exec(fmt.Sprintf(`DROP OWNED BY %s; DROP ROLE %[1]s`, role)) })
+	members, client := newCluster(t, db.dsn(db.Config().Host, db.Config().Port)+" user="+role+" password="+password, ttl)
+	processes := append(slices.Clone(members), client)
+	awaitRow := func() row {
+		last := db.lastRow()
+		testutil.Poll(t, "the next row", func() bool { return db.lastRow().id > last.id })
+		return db.lastRow()
+	}
 
 	t.Log("A member that waits for its peers is live, but cannot take locks.")
 	members[0].start()
 	members[0].awaitPage("/livez", http.StatusOK, "ok")
 	members[0].awaitPage("/metrics", http.StatusOK, "\npalisade_available 0\n")
 
-	t.Log("All processes become available, and a member writes.")
-	members[1].start()
-	members[2].start()
-	testutil.Poll(t, "the first row", func() bool { return db.lastRow().token != 0 })
-	client.start()
-	for _, p := range members { // the client's probe would connect to the proxy
-		p.awaitPage("/readyz", http.StatusOK, "ok")
+	t.Log("Processes that cannot log in to the database form a cluster, but are not ready.")
+	for _, p := range processes[1:] {
+		p.start()
 	}
-	for _, p := range append(slices.Clone(members), client) {
+	for _, p := range processes {
 		p.awaitPage("/metrics", http.StatusOK, "\npalisade_available 1\n")
-		p.awaitPage("/dashboard/find?prefix=service", http.StatusOK, "service/leader")
+		p.awaitPage("/readyz", http.StatusServiceUnavailable, "waiting for the database")
 	}
 	client.awaitPage("/metrics", http.StatusOK, "\npalisade_is_client 1\n")
 
-	t.Log("Each leader resigns on SIGTERM and restarts, until the client is elected.")
-	var last row
-	for {
-		last = db.lastRow()
-		leader := last.process(t, members)
-		leader.stop()
-		testutil.Poll(t, "a successor", func() bool { return proxy.hasConnection() || db.lastRow().token > last.token })
-		leader.start()
-		if proxy.hasConnection() {
-			break
-		}
-		leader.awaitPage("/readyz", http.StatusOK, "ok")
+	t.Log("Once they can log in, they become ready, and one of them leads.")
+	db.exec("ALTER ROLE " + role + " LOGIN")
+	for _, p := range processes {
+		p.awaitPage("/readyz", http.StatusOK, "ok")
+		p.awaitPage("/dashboard/find?prefix=service", http.StatusOK, "service/leader")
 	}
+	first := awaitRow()
+	leader := first.process(t, processes)
 
-	// The client has begun a write, which the proxy delays.
-	t.Log("The client is paused until it has a successor. Its write is then rejected.")
-	client.signal(syscall.SIGSTOP)
-	testutil.Poll(t, "the client's successor", func() bool { return db.lastRow().token > last.token })
-	proxy.forward()
-	client.signal(syscall.SIGCONT)
-	client.awaitPage("/metrics", http.StatusOK, "\npalisade_stale_writes_total 1\n")
-	client.stop()
-	require.Contains(t, client.output(), "highest accepted is")
-	require.NotContains(t, client.output(), "needs an operator")
+	t.Log("An outage of the database fails requests, but ends neither readiness nor the term.")
+	db.exec("ALTER ROLE " + role + " NOLOGIN")
+	db.exec(fmt.Sprintf(`SELECT pg_terminate_backend(pid, %d) FROM pg_stat_activity WHERE usename = '%s'`, waitTimeout.Milliseconds(), role))
+	leader.awaitOutput("cannot record the balances")
+	for _, p := range processes {
+		status, _ := p.request(t.Context(), http.MethodGet, "/balances", "")
+		require.Equal(t, http.StatusInternalServerError, status)
+		p.awaitPage("/readyz", http.StatusOK, "ok")
+	}
+	db.exec("ALTER ROLE " + role + " LOGIN")
+	require.Equal(t, first.token, awaitRow().token)
 
-	t.Log("If the fence is ahead of the cluster, the leader reports it and keeps running.")
-	leader := db.lastRow().process(t, members)
-	db.exec(`UPDATE palisade_fence SET token = token + (1::bigint << 50)`)
-	testutil.Poll(t, "the error", func() bool { return strings.Contains(leader.output(), "needs an operator") })
-	require.Contains(t, leader.output(), "docs/fencing.md")
-	last = db.lastRow()
-	db.exec(`UPDATE palisade_fence SET token = token - (1::bigint << 50)`)
-	testutil.Poll(t, "the next row", func() bool { return db.lastRow().id > last.id })
-	require.Equal(t, last.token, db.lastRow().token)
+	t.Log("On SIGTERM, the leader resigns, finishes its requests, and answers probes meanwhile.")
+	// One transfer waits for the table. The other waits for the first, and locks after the signal.
+	db.exec(`BEGIN; LOCK accounts IN SHARE MODE`)
+	defer db.exec(`ROLLBACK`)
+	recipients := []string{"bob", "eve"}
+	statuses := make(chan int, len(recipients))
+	for id, to := range recipients {
+		go func() {
+			status, _ := leader.request(t.Context(), http.MethodPost, "/transfers", transferBody(strconv.Itoa(id), "ada", to, 1))
+			statuses <- status
+		}()
+	}
+	leader.awaitPage(fmt.Sprintf("/dashboard/key?hex=%x", "account/ada"), http.StatusOK, "Position</th>") // the table of waiters
+	leader.signal(syscall.SIGTERM)
+	testutil.Poll(t, "a successor", func() bool { return db.lastRow().token > first.token })
+	leader.awaitPage("/readyz", http.StatusServiceUnavailable, "")
+	leader.awaitPage("/livez", http.StatusOK, "ok")
+	db.exec(`COMMIT`)
+	for range recipients {
+		require.Equal(t, http.StatusOK, <-statuses)
+	}
+	leader.wait()
+	leader.start()
+	leader.awaitPage("/readyz", http.StatusOK, "ok")
 
-	rows, err := db.Query(t.Context(), `SELECT token FROM ledger ORDER BY id`)
+	t.Log("A leader whose token is stale ends its term and keeps running. A later term writes.")
+	stale := awaitRow()
+	otherWriter := token.Write{Resource: "service/leader", Token: token.Token(stale.token + 1)}
+	require.NoError(t, pgx.BeginFunc(t.Context(), db, func(tx pgx.Tx) error {
+		return pgxfence.Fence(t.Context(), tx, otherWriter)
+	}))
+	stale.process(t, processes).awaitOutput("highest accepted is")
+	require.Greater(t, awaitRow().token, stale.token)
+	for _, p := range processes {
+		p.awaitPage("/readyz", http.StatusOK, "ok")
+	}
+	db.requireOrderedTokens()
+}
+
+// TestService_SQLite follows "Run it locally" in the README.
+func TestService_SQLite(t *testing.T) {
+	t.Chdir(t.TempDir())
+	p := newProcess(t, transport.TLS{})
+	p.env = append(p.env, "PALISADE_CLUSTER=", "PALISADE_DEVELOPMENT=true")
+	s, err := openStore("", true)
 	require.NoError(t, err)
-	tokens, err := pgx.CollectRows(rows, pgx.RowTo[int64])
-	require.NoError(t, err)
-	require.IsNonDecreasing(t, tokens)
+	defer s.db.Close()
+
+	for range 2 { // after the restart, the transfer is a retry
+		p.start()
+		p.awaitPage("/readyz", http.StatusOK, "ok")
+		status, body := p.request(t.Context(), http.MethodPost, "/transfers", transferBody("1", "ada", "bob", 250))
+		require.Equal(t, http.StatusOK, status, body)
+		_, body = p.request(t.Context(), http.MethodGet, "/balances", "")
+		require.JSONEq(t, `{"ada": 9750, "bob": 10250, "eve": 10000}`, body)
+		for _, path := range []string{"/metrics", "/dashboard/"} {
+			status, _ = p.request(t.Context(), http.MethodGet, path, "")
+			require.Equal(t, http.StatusNotFound, status, path)
+		}
+		testutil.Poll(t, "the leader's record", func() (found bool) {
+			const query = `SELECT count(*) > 0 FROM ledger WHERE account = 'ada' AND cents = 9750 AND writer LIKE $1`
+			require.NoError(t, s.db.QueryRow(query, fmt.Sprint("%/", p.cmd.Process.Pid)).Scan(&found))
+			return found
+		})
+		p.signal(syscall.SIGTERM)
+		p.wait()
+	}
 }
 
 // A process is one instance of the service, which can be restarted.
@@ -149,13 +205,15 @@ type process struct {
 	t        *testing.T
 	env      []string
 	httpAddr string
+	apiAddr  string
 	logFile  string
 	cmd      *exec.Cmd
 }
 
 func newProcess(t *testing.T, files transport.TLS, env ...string) *process {
-	p := &process{t: t, httpAddr: testutil.ReserveAddrs(t, 1)[0], logFile: filepath.Join(t.TempDir(), "log")}
-	p.env = append(env, serviceVariable+"=1", "HTTP_ADDR="+p.httpAddr, "PALISADE_CLUSTER=service",
+	addrs := testutil.ReserveAddrs(t, 2)
+	p := &process{t: t, httpAddr: addrs[0], apiAddr: addrs[1], logFile: filepath.Join(t.TempDir(), "log")}
+	p.env = append(env, serviceVariable+"=1", "HTTP_ADDR="+p.httpAddr, "API_ADDR="+p.apiAddr, "PALISADE_CLUSTER=service",
 		"PALISADE_CACERT="+files.CAFile, "PALISADE_CERT="+files.CertFile, "PALISADE_KEY="+files.KeyFile)
 	t.Cleanup(func() {
 		if p.cmd == nil {
@@ -175,7 +233,9 @@ func (p *process) start() {
 	log, err := os.OpenFile(p.logFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	require.NoError(p.t, err)
 	defer log.Close()
-	cmd := exec.Command(os.Args[0])
+	executable, err := os.Executable()
+	require.NoError(p.t, err)
+	cmd := exec.Command(executable)
 	cmd.Env = p.env
 	cmd.Stderr = log
 	require.NoError(p.t, cmd.Start())
@@ -187,10 +247,9 @@ func (p *process) signal(s os.Signal) {
 	require.NoError(p.t, p.cmd.Process.Signal(s))
 }
 
-// stop sends SIGTERM, and requires the process to exit with status 0.
-func (p *process) stop() {
+// wait requires the process to exit with status 0.
+func (p *process) wait() {
 	p.t.Helper()
-	p.signal(syscall.SIGTERM)
 	running := p.cmd.Process
 	timer := time.AfterFunc(waitTimeout, func() { _ = running.Kill() })
 	defer timer.Stop()
@@ -202,6 +261,31 @@ func (p *process) output() string {
 	output, err := os.ReadFile(p.logFile)
 	require.NoError(p.t, err)
 	return string(output)
+}
+
+func (p *process) awaitOutput(text string) {
+	p.t.Helper()
+	testutil.Poll(p.t, strconv.Quote(text)+" in the log", func() bool { return strings.Contains(p.output(), text) })
+}
+
+// request calls the application's port. It returns the status and the body, or noResponse and the
+// error.
+func (p *process) request(ctx context.Context, method, path, body string) (int, string) {
+	request, err := http.NewRequestWithContext(ctx, method, "http://"+p.apiAddr+path, strings.NewReader(body))
+	if err != nil {
+		return noResponse, err.Error()
+	}
+	client := http.Client{Timeout: waitTimeout}
+	response, err := client.Do(request)
+	if err != nil {
+		return noResponse, err.Error()
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if err != nil {
+		return noResponse, err.Error()
+	}
+	return response.StatusCode, string(text)
 }
 
 // awaitPage waits until the response for path has the given status and contains text.
@@ -285,51 +369,13 @@ func (r row) process(t *testing.T, processes []*process) *process {
 	return processes[i]
 }
 
-// A proxy accepts connections to PostgreSQL, and delays them until forward is called. The service
-// first connects for its first write, so a connection shows that it is the leader and is writing.
-type proxy struct {
-	port       uint16
-	connected  atomic.Bool
-	forwarding chan struct{}
+// requireOrderedTokens checks that no leader has written after its successor.
+func (db *database) requireOrderedTokens() {
+	db.t.Helper()
+	rows, err := db.Query(db.t.Context(), `SELECT token FROM ledger ORDER BY id`)
+	require.NoError(db.t, err)
+	tokens, err := pgx.CollectRows(rows, pgx.RowTo[int64])
+	require.NoError(db.t, err)
+	require.NotEmpty(db.t, tokens)
+	require.IsNonDecreasing(db.t, tokens)
 }
-
-func newProxy(t *testing.T, server *pgx.ConnConfig) *proxy {
-	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
-	require.NoError(t, err)
-	t.Cleanup(func() { listener.Close() })
-	p := &proxy{port: listener.Addr().(*net.TCPAddr).AddrPort().Port(), forwarding: make(chan struct{})}
-	go func() {
-		for {
-			conn, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			p.connected.Store(true)
-			go p.serve(t.Context(), conn, server)
-		}
-	}()
-	return p
-}
-
-func (p *proxy) serve(ctx context.Context, conn net.Conn, server *pgx.ConnConfig) {
-	defer conn.Close()
-	select {
-	case <-p.forwarding:
-	case <-ctx.Done():
-		return
-	}
-	network, address := pgconn.NetworkAddress(server.Host, server.Port)
-	upstream, err := net.Dial(network, address)
-	if err != nil {
-		return // the service logs the closed connection
-	}
-	go func() {
-		defer upstream.Close()
-		_, _ = io.Copy(upstream, conn)
-	}()
-	_, _ = io.Copy(conn, upstream)
-}
-
-func (p *proxy) hasConnection() bool { return p.connected.Load() }
-
-func (p *proxy) forward() { close(p.forwarding) }

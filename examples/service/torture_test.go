@@ -90,7 +90,7 @@ func TestFenceTorture(t *testing.T) {
 	testutil.Nightly(t)
 	random := rand.New(rand.NewPCG(testutil.Seed(t), 0))
 	db := newDatabase(t)
-	db.exec(fenceSchema)
+	db.exec(sqlfence.Schema(sqlfence.PostgreSQL))
 	db.exec(historySchema)
 
 	addrs := testutil.ReserveAddrs(t, 1)

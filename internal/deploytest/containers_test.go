@@ -343,8 +343,15 @@ func testLostVolumes(n *namespace) {
 }
 
 func testRollingUpdate(n *namespace) {
+	const transfer = `--post-data={"id": "1", "from": "ada", "to": "bob", "cents": 250}`
+	wget := func(args ...string) string {
+		return n.kubectl(append([]string{"exec", "deployment/palisadectl", "--", "wget", "-qO-"}, args...)...)
+	}
 	n.install()
+	wget(transfer, "http://ledger-api/transfers")
 	require.LessOrEqual(n.t, n.underLoad("rolling update", n.restart), maxPauseSeconds)
+	wget(transfer, "http://ledger-api/transfers") // a retry, which moves no money
+	require.JSONEq(n.t, `{"ada": 9750, "bob": 10250, "eve": 10000}`, wget("http://ledger-api/balances"))
 }
 
 // A namespace holds one installation of the service, with its own database and CA.

@@ -142,6 +142,12 @@ func TestManifests_ReferencesResolve(t *testing.T) {
 	require.Equal(t, "prometheus", scrapers.text("from.0.podSelector.matchExpressions.0.values.0"))
 	require.Empty(t, scrapers.stringMap("from.0.podSelector.matchLabels"), "Prometheus does not have this service's labels")
 
+	api := m.object(t, "Service", "ledger-api").get("spec")
+	require.Equal(t, memberLabels, api.stringMap("selector"))
+	require.Len(t, api.list("ports"), 1, "callers must not reach the dashboard")
+	require.Equal(t, "8000", port(memberPod, api.text("ports.0.targetPort")))
+	require.Equal(t, "8000", m.object(t, "NetworkPolicy", "ledger-api").text("spec.ingress.0.ports.0.port"))
+
 	monitor := m.object(t, "PodMonitor", "ledger").get("spec")
 	maps.Copy(memberLabels, allPods) // Kustomize does not know this kind
 	require.Equal(t, memberLabels, monitor.stringMap("selector.matchLabels"))

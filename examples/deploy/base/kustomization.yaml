@@ -14,6 +14,7 @@ labels:
 resources:
   - namespace.yaml
   - members.yaml
+  - api.yaml
   - palisadectl.yaml
   - networkpolicy.yaml
 

@@ -89,7 +89,9 @@ spec:
           ports:
             - name: palisade
               containerPort: 7400
-            - name: http
+            - name: api # your program's own requests; see api.yaml
+              containerPort: 8000
+            - name: http # probes, metrics and the dashboard
               containerPort: 8080
           # Fails after a fatal error, or if an internal loop stalls for 30 s. Losing the
           # quorum does not fail it, because a restart would not help.
