@@ -87,7 +87,7 @@ type StaleError struct {
 func (e *StaleError) Error() string {
 	if e.Pruned {
 		return fmt.Sprintf("%v: resource %s rejected token %s: fences up to %s have been pruned "+
-			"(if the lease is still held, acquire it again, and prune with a higher age; see docs/fencing.md)",
+			"(if the lease is still held, acquire it again; see docs/fencing.md#pruning-fences)",
 			ErrStale, clip(e.Resource), e.Given, e.Highest)
 	}
 	if e.Given == e.Highest {

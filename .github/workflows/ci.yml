@@ -34,7 +34,7 @@ jobs:
       fail-fast: false
       matrix:
         # The same list as nightly_steps in .ci/run.
-        step: [race, modules, portable, consumer, upgrade, newest_go, vulnerabilities, nightly_tests, nightly_e2e, sweeps, long_simulation, replay, torture, fence_torture, soak, containers, fuzz, lint_modules, mutation]
+        step: [race, modules, mysql, portable, consumer, upgrade, newest_go, vulnerabilities, nightly_tests, nightly_e2e, sweeps, long_simulation, replay, torture, fence_torture, soak, containers, fuzz, lint_modules, mutation]
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
@@ -42,7 +42,7 @@ jobs:
           go-version: "1.26"
           check-latest: true # govulncheck also reports the standard library
           cache-dependency-path: "**/go.sum"
-      - uses: mamba-org/setup-micromamba@v2 # for SeaweedFS and golangci-lint
+      - uses: mamba-org/setup-micromamba@v2 # for MySQL, SeaweedFS and golangci-lint
       - if: matrix.step == 'containers'
         uses: helm/kind-action@v1
         with:

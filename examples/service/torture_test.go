@@ -200,7 +200,7 @@ func runWriter(memberAddr string) {
 	}
 	guard := must(sqlfence.New(w.db, sqlfence.PostgreSQL, sqlfence.Config{}))
 	for os.Getppid() == parent {
-		pruned, err := guard.PruneFences(ctx, pruneAge)
+		pruned, err := guard.PruneFences(ctx, "", pruneAge)
 		exitIfUnexpected(err)
 		for range pruned {
 			report(eventPruned, "")

@@ -11,6 +11,17 @@ func ValidateResource(resource string) error {
 	return token.Write{Resource: resource, Token: 1}.Validate()
 }
 
+// ValidatePrefix returns token.ErrInvalid unless prefix is empty or a valid name of a resource.
+func ValidatePrefix(prefix string) error {
+	if prefix == "" {
+		return nil
+	}
+	if err := ValidateResource(prefix); err != nil {
+		return fmt.Errorf("prefix: %w", err)
+	}
+	return nil
+}
+
 // ValidateIdempotencyKey returns token.ErrInvalid if resource or key is invalid or empty.
 func ValidateIdempotencyKey(resource string, key token.IdempotencyKey) error {
 	if err := (token.Write{Resource: resource, Token: 1, IdempotencyKey: key}).Validate(); err != nil {

@@ -110,8 +110,12 @@ func (r *runner) build(ctx context.Context, pkg string, files map[string]string)
 	}
 	replace := map[string]string{}
 	for path, source := range files {
-		replace[path] = filepath.Join(dir, strings.ReplaceAll(path, "/", "-"))
-		if err := os.WriteFile(replace[path], []byte(source), 0o600); err != nil {
+		original, err := filepath.Abs(path)
+		if err != nil {
+			return "", err
+		}
+		replace[original] = filepath.Join(dir, strings.ReplaceAll(path, "/", "-"))
+		if err := os.WriteFile(replace[original], []byte(source), 0o600); err != nil {
 			return "", err
 		}
 	}
@@ -122,7 +126,8 @@ func (r *runner) build(ctx context.Context, pkg string, files map[string]string)
 	}
 	binary = filepath.Join(dir, "mutant.test")
 	// Debug information would double the time to link.
-	cmd := exec.CommandContext(ctx, "go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay="+overlayFile, "-o", binary, pkg)
+	cmd := exec.CommandContext(ctx, "go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay="+overlayFile, "-o", binary)
+	cmd.Dir = pkg // which may be in a nested module
 	if output, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build %s: %w\n%s", pkg, err, output)
 	}

@@ -29,7 +29,7 @@ func TestGuard_Conformance(t *testing.T) {
 	opts.Prune = func(t *testing.T, g fencetest.Guard) {
 		const minAge = time.Millisecond
 		time.Sleep(minAge)
-		_, err := g.(*guardedLists).guard.PruneFences(t.Context(), minAge)
+		_, err := g.(*guardedLists).guard.PruneFences(t.Context(), "", minAge)
 		require.NoError(t, err)
 	}
 	t.Run("memory", func(t *testing.T) {

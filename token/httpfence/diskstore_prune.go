@@ -11,6 +11,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/internal/osutil"
@@ -19,7 +20,7 @@ import (
 
 // Prune implements [Store]. It reads every file, and writes the floor at most once for 256 files.
 // If a file is damaged or unreadable, Prune keeps it, prunes the others and then returns its error.
-func (s *DiskStore) Prune(ctx context.Context, cutoff time.Time) (deleted int64, err error) {
+func (s *DiskStore) Prune(ctx context.Context, prefix string, cutoff time.Time) (deleted int64, err error) {
 	dir, err := os.Open(s.dir)
 	if err != nil {
 		return 0, err
@@ -38,7 +39,7 @@ func (s *DiskStore) Prune(ctx context.Context, cutoff time.Time) (deleted int64,
 		for _, name := range names {
 			file, prunable, err := s.examine(name, cutoff)
 			unreadable = cmp.Or(unreadable, err)
-			if prunable {
+			if prunable && strings.HasPrefix(file.resource, prefix) {
 				batch = append(batch, file)
 			}
 		}

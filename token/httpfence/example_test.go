@@ -138,7 +138,7 @@ func ExampleGuard_ResetFence() {
 func ExampleGuard_PruneFences() {
 	_ = func(ctx context.Context, guard *httpfence.Guard) {
 		for {
-			deleted, err := guard.PruneFences(ctx, 7*24*time.Hour)
+			deleted, err := guard.PruneFences(ctx, "/documents/", 7*24*time.Hour)
 			log.Printf("pruned %d fences, error %v", deleted, err)
 			select {
 			case <-time.After(24 * time.Hour):

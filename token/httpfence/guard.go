@@ -364,28 +364,35 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 	return highest, nil
 }
 
-// PruneFences deletes the fences that have not been used for age, and returns their number, even if
-// it fails. Every check of a token uses a fence, and so does [Guard.Highest]. PruneFences blocks
-// until it has examined all fences or ctx is done. Requests continue meanwhile.
+// PruneFences deletes the fences whose resources begin with prefix and that have not been used for
+// olderThan. It returns their number, even if it fails. The prefix is compared byte by byte, and
+// the empty prefix matches all resources. Every check of a token uses a fence, and so does
+// [Guard.Highest]. PruneFences blocks until it has examined all fences or ctx is done. Requests
+// continue meanwhile.
 //
 // The store keeps the highest deleted fence as its floor, which stands for the fence of every
-// resource that has none. A stale holder is therefore still rejected, whatever the clocks say. A
-// fence above [token.At] of the time age ago is kept, so that a token that is too high cannot
-// become the floor.
+// resource that has none, even outside prefix. A stale holder is therefore still rejected, whatever
+// the clocks say. A fence above [token.At] of the time olderThan ago is kept, so that a token that
+// is too high cannot become the floor.
 //
-// The floor can also reject a lease that has been held for longer than age, if its resource is new
-// or has been unused for that long. [token.StaleError.Pruned] is then set. Choose an age well above
-// the longest such pause, including outages of this service.
+// The floor can also reject a lease that is still held, if it was requested more than olderThan ago
+// and its resource has no fence. [token.StaleError.Pruned] is then set. So let [Config.Resource]
+// return one name outside prefix for all that a leader writes, and let the leader send a request
+// for it when its term begins.
 //
-// It returns [token.ErrInvalid] if age is below one millisecond. Other errors wrap
-// [context.Canceled] or [ErrUnavailable], and leave the store safe to use.
-func (g *Guard) PruneFences(ctx context.Context, age time.Duration) (int64, error) {
-	if age < time.Millisecond {
-		return 0, fmt.Errorf("%w: age %v is less than a millisecond", token.ErrInvalid, age)
+// It returns [token.ErrInvalid] if olderThan is below one millisecond, or prefix is neither empty
+// nor a valid name. Other errors wrap [context.Canceled] or [ErrUnavailable], and leave the store
+// safe to use.
+func (g *Guard) PruneFences(ctx context.Context, prefix string, olderThan time.Duration) (int64, error) {
+	if err := guard.ValidatePrefix(prefix); err != nil {
+		return 0, err
+	}
+	if olderThan < time.Millisecond {
+		return 0, fmt.Errorf("%w: age %v is less than a millisecond", token.ErrInvalid, olderThan)
 	}
 	// No resource needs to be locked. If a request has passed its check and its fence is then
 	// deleted, it still saves any higher token, and later requests still wait for its handler.
-	deleted, err := g.store.Prune(ctx, time.Now().Add(-age))
+	deleted, err := g.store.Prune(ctx, prefix, time.Now().Add(-olderThan))
 	if err != nil {
 		return deleted, unavailable(ctx, err)
 	}

@@ -49,7 +49,7 @@ func forEachStore(t *testing.T, test func(t *testing.T, restart func() *Guard)) 
 
 func requirePruned(t *testing.T, g *Guard, want int64) {
 	t.Helper()
-	deleted, err := g.PruneFences(t.Context(), time.Hour)
+	deleted, err := g.PruneFences(t.Context(), "", time.Hour)
 	require.NoError(t, err)
 	require.Equal(t, want, deleted)
 }
@@ -70,6 +70,27 @@ func TestPruneFences_KeepsLeaderThatWrites(t *testing.T) {
 			g = restart()
 			requirePruned(t, g, 1)
 		}
+	})
+}
+
+func TestPruneFences_PrefixIsLiteral(t *testing.T) {
+	forEachStore(t, func(t *testing.T, restart func() *Guard) {
+		g := restart()
+		kept := []string{"/é", "/É/1", "/e/1", "/a/é/1"}
+		for _, resource := range kept {
+			require.NoError(t, g.Accept(t.Context(), token.Write{Resource: resource, Token: 5}))
+		}
+		require.NoError(t, g.Accept(t.Context(), token.Write{Resource: "/é/1", Token: 34}))
+		time.Sleep(2 * time.Hour)
+		_, err := g.PruneFences(t.Context(), "/\xc3", time.Hour)
+		require.ErrorIs(t, err, token.ErrInvalid)
+		deleted, err := g.PruneFences(t.Context(), "/é/", time.Hour)
+		require.NoError(t, err)
+		require.EqualValues(t, 1, deleted)
+		for _, resource := range kept {
+			requireFence(t, g.store, resource, 5)
+		}
+		requireFence(t, g.store, "/é/1", 34)
 	})
 }
 
@@ -101,11 +122,11 @@ func TestPruneFences_SeveralBatches(t *testing.T) {
 			require.NoError(t, g.Accept(t.Context(), token.Write{Resource: name, Token: i + 1}))
 		}
 		time.Sleep(2 * time.Hour)
-		_, err := g.PruneFences(t.Context(), 0)
+		_, err := g.PruneFences(t.Context(), "", 0)
 		require.ErrorIs(t, err, token.ErrInvalid)
 		canceled, cancel := context.WithCancel(t.Context())
 		cancel()
-		_, err = g.PruneFences(canceled, time.Hour)
+		_, err = g.PruneFences(canceled, "", time.Hour)
 		require.ErrorIs(t, err, context.Canceled)
 
 		requirePruned(t, g, count)
@@ -123,12 +144,12 @@ func TestDiskStore_PruneNeedsDurableFloor(t *testing.T) {
 		return errSync
 	}
 	for range 2 { // the retry must not trust the file of the first attempt
-		_, err := s.Prune(t.Context(), future)
+		_, err := s.Prune(t.Context(), "", future)
 		require.ErrorIs(t, err, errSync)
 		require.FileExists(t, s.path("a"))
 	}
 	require.NoError(t, s.Close())
-	_, err := s.Prune(t.Context(), future)
+	_, err := s.Prune(t.Context(), "", future)
 	require.ErrorIs(t, err, fs.ErrClosed)
 }
 
@@ -140,7 +161,7 @@ func TestDiskStore_PruneKeepsFenceRaisedMeanwhile(t *testing.T) {
 		require.NoError(t, s.Save(t.Context(), "a", 34))
 		return osutil.WriteFile(path, data, perm)
 	}
-	_, err := s.Prune(t.Context(), future)
+	_, err := s.Prune(t.Context(), "", future)
 	require.NoError(t, err)
 	requireFence(t, s, "a", 34)
 }
@@ -149,7 +170,7 @@ func TestDiskStore_PruneKeepsDamagedFile(t *testing.T) {
 	s := openDisk(t, t.TempDir())
 	require.NoError(t, s.Save(t.Context(), "a", 33))
 	require.NoError(t, os.WriteFile(s.path("b"), nil, osutil.PrivateFileMode))
-	deleted, err := s.Prune(t.Context(), future)
+	deleted, err := s.Prune(t.Context(), "", future)
 	require.ErrorIs(t, err, ErrCorrupt)
 	require.EqualValues(t, 1, deleted)
 	require.FileExists(t, s.path("b"))

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"strings"
 	"sync"
 	"time"
 
@@ -29,12 +30,13 @@ type Store interface {
 	// persist the fence before returning nil. After an error, the resource has either its old
 	// fence or the new one.
 	Save(ctx context.Context, resource string, fence token.Token) error
-	// Prune deletes each fence that is at most token.At(cutoff), and has been neither loaded nor
-	// saved after cutoff. It returns the number deleted, even if it fails. Before it deletes a
-	// fence, it must raise the floor to at least that fence, as durably as Save would.
+	// Prune deletes each fence whose resource begins with the bytes of prefix, that is at most
+	// token.At(cutoff), and that has been neither loaded nor saved after cutoff. It returns the
+	// number deleted, even if it fails. Before it deletes a fence, it must raise the floor to at
+	// least that fence, as durably as Save would.
 	//
 	// A store that keeps all fences can return [errors.ErrUnsupported].
-	Prune(ctx context.Context, cutoff time.Time) (int64, error)
+	Prune(ctx context.Context, prefix string, cutoff time.Time) (int64, error)
 }
 
 // pruneBatchSize is the number of fences that a store examines in one step of Prune.
@@ -106,7 +108,7 @@ func (m *MemoryStore) Save(_ context.Context, resource string, fence token.Token
 }
 
 // Prune implements [Store]. It fails only if ctx is done.
-func (m *MemoryStore) Prune(ctx context.Context, cutoff time.Time) (deleted int64, err error) {
+func (m *MemoryStore) Prune(ctx context.Context, prefix string, cutoff time.Time) (deleted int64, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	examined := 0
@@ -114,7 +116,7 @@ func (m *MemoryStore) Prune(ctx context.Context, cutoff time.Time) (deleted int6
 		if err := ctx.Err(); err != nil {
 			return deleted, err
 		}
-		if stored.prunable(cutoff) {
+		if strings.HasPrefix(resource, prefix) && stored.prunable(cutoff) {
 			m.floor = max(m.floor, stored.token)
 			delete(m.fences, resource)
 			deleted++

@@ -50,7 +50,8 @@ const refreshInterval = time.Second
 
 // DoConcurrent is like [Guard.Do], but the transactions of one lease run at the same time. Use it
 // for a leader with several workers, or a job that opens a second transaction during its first. In
-// that case, use DoConcurrent for both.
+// that case, use DoConcurrent for both, and give the inner call an idempotency key of its own.
+// Otherwise it commits again when a conflict makes the outer function run again.
 //
 // Each transaction sees all that earlier holders committed, and cannot commit once a later holder
 // has raised the fence. Between transactions of the same lease, only the database's own isolation

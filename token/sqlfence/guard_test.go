@@ -283,7 +283,8 @@ func TestPruneReceipts_Batches(t *testing.T) {
 		"the age is rounded up")
 
 	f.old = MaxPruneRows + 1
-	f.before = failNth(2, stateError("57014"))
+	const batchStatements = 4 // BEGIN, the idle timeout, DELETE and COMMIT
+	f.before = failNth(2*batchStatements, stateError("57014"))
 	count, err = g.PruneReceipts(context.Background(), time.Hour)
 	require.ErrorIs(t, err, stateError("57014"))
 	require.EqualValues(t, 1000, count)

@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"hash/crc32"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -39,32 +41,40 @@ func bucketOf(resource string) int64 {
 	return int64(crc32.ChecksumIEEE([]byte(resource)) % floorBuckets)
 }
 
-// PruneFences deletes the fences that have not been used for age, and returns how many it deleted,
-// even on error. Call it periodically if you keep using new lock keys, such as one for each order.
+// PruneFences deletes the fences whose keys begin with prefix and that have not been used for
+// olderThan. It returns how many it deleted, even on error. Call it periodically if you keep using
+// new lock keys, such as "order/17". The prefix is compared byte by byte, and has no wildcards. The
+// empty prefix matches all keys.
+//
 // It is safe beside running transactions and other calls of PruneFences. Above read committed, it
 // can cause a retryable conflict for a transaction that fences a new key at the same time.
 //
 // A stale holder is still rejected afterwards, whatever the clocks say, because a resource without
-// a fence rejects tokens below those that were pruned. That can also reject a lease that is still
-// held, if it has gone for age without a committed write or [Guard.Accept], including the time that
-// it waited for its key. So choose an age well above that time, such as a week. An age below one
-// millisecond returns [token.ErrInvalid].
+// a fence rejects tokens below those that were pruned, even outside prefix. That can also reject a
+// lease that is still held, if it was requested more than olderThan ago and its key has no fence.
+// So choose olderThan well above the life of the leases under prefix, such as a week. Keep the key
+// of a longer lease, such as a leader's, outside prefix, and call [Guard.Accept] once when that
+// lease begins, so that the key has a fence.
 //
-// A fence is kept if its token is above [token.At] for the time age ago, so that a token that was
-// never issued cannot block new keys. Fences that are locked are left for the next call. The fences
-// are hashed into 256 buckets, and a transaction that creates one locks its whole bucket against
-// pruning.
+// A fence is kept if its token is above [token.At] for the time olderThan ago, so that a token that
+// was never issued cannot block new keys. Fences that are locked are left for the next call. The
+// fences are hashed into 256 buckets, and a transaction that creates one locks its whole bucket
+// against pruning.
 //
-// PruneFences reads the whole table in pages, and deletes up to 100 rows in each transaction. It
-// blocks until it is finished or ctx is done.
-func (g *Guard[Tx]) PruneFences(ctx context.Context, age time.Duration) (int64, error) {
-	milliseconds, err := pruneMilliseconds(age)
+// PruneFences reads the fences under prefix in pages, and deletes up to 100 rows in each
+// transaction. It blocks until it is finished or ctx is done. It returns [token.ErrInvalid] if
+// olderThan is below one millisecond, or prefix is neither empty nor a valid key.
+func (g *Guard[Tx]) PruneFences(ctx context.Context, prefix string, olderThan time.Duration) (int64, error) {
+	if err := guard.ValidatePrefix(prefix); err != nil {
+		return 0, err
+	}
+	milliseconds, err := pruneMilliseconds(olderThan)
 	if err != nil {
 		return 0, err
 	}
-	maxToken := int64(token.At(time.Now().Add(-age)))
+	maxToken := int64(token.At(time.Now().Add(-olderThan)))
 	registeredMilliseconds := milliseconds + refreshInterval.Milliseconds()
-	p := pruner[Tx]{Guard: g, prunable: []any{maxToken, milliseconds, registeredMilliseconds}}
+	p := pruner[Tx]{Guard: g, prefix: prefix, prunable: []any{maxToken, milliseconds, registeredMilliseconds}}
 	if err := p.run(ctx); err != nil {
 		return p.deleted, fmt.Errorf("sqlfence: prune fences: %w", err)
 	}
@@ -74,21 +84,18 @@ func (g *Guard[Tx]) PruneFences(ctx context.Context, age time.Duration) (int64, 
 // pruner is the state of one call of PruneFences.
 type pruner[Tx any] struct {
 	*Guard[Tx]
+	prefix   string
 	prunable []any                  // the arguments of the condition of that name in newQueries
 	batches  [floorBuckets][]string // the resources to delete
 	deleted  int64
 }
 
 func (p *pruner[Tx]) run(ctx context.Context) error {
-	for after := ""; ; {
-		candidates, last, err := p.readPage(ctx, after)
+	for from := p.prefix; ; {
+		candidates, next, err := p.readPage(ctx, from)
 		if err != nil {
 			return err
 		}
-		if last == "" {
-			break
-		}
-		after = last
 		for _, resource := range candidates {
 			bucket := bucketOf(resource)
 			p.batches[bucket] = append(p.batches[bucket], resource)
@@ -99,6 +106,10 @@ func (p *pruner[Tx]) run(ctx context.Context) error {
 				return err
 			}
 		}
+		if next == "" {
+			break
+		}
+		from = next
 	}
 	for bucket := range int64(floorBuckets) {
 		if err := p.flush(ctx, bucket); err != nil {
@@ -108,20 +119,32 @@ func (p *pruner[Tx]) run(ctx context.Context) error {
 	return nil
 }
 
-// readPage reads the fences that follow a resource. It returns those that can be pruned, and the
-// last one that it read, or "" at the end of the table.
-func (p *pruner[Tx]) readPage(ctx context.Context, after string) (candidates []string, last string, err error) {
+// readPage reads a page of fences that starts at the resource from. It returns those that can be
+// pruned, and the start of the next page, or "" if no more resources have the prefix.
+//
+// Every schema orders resources by their bytes, so those with the prefix are adjacent. The query
+// does not use LIKE, which has wildcards, and ignores case on SQLite.
+func (p *pruner[Tx]) readPage(ctx context.Context, from string) (candidates []string, next string, err error) {
 	err = p.retry(ctx, func() error {
 		candidates = nil
+		next = ""
+		var rows int
+		var resource string
 		var prunable bool
-		args := slices.Concat(p.prunable, []any{after, MaxPruneRows})
-		return p.driver.Query(ctx, p.queries.listFences, args, []any{&last, &prunable}, func() {
-			if prunable {
-				candidates = append(candidates, last)
+		args := slices.Concat(p.prunable, []any{from, MaxPruneRows})
+		return p.driver.Query(ctx, p.queries.listFences, args, []any{&resource, &prunable}, func() {
+			rows++
+			if !strings.HasPrefix(resource, p.prefix) {
+				return
+			}
+			if rows == MaxPruneRows {
+				next = resource
+			} else if prunable {
+				candidates = append(candidates, resource)
 			}
 		})
 	})
-	return candidates, last, err
+	return candidates, next, err
 }
 
 // flush deletes the batch of a bucket in one transaction.
@@ -203,7 +226,8 @@ func fillArgs(resources []string, n int) []any {
 // [token.ErrInvalid].
 //
 // PruneReceipts deletes the oldest receipts first, in separate transactions of up to [MaxPruneRows]
-// rows, until it is finished or ctx is done.
+// rows, until it is finished or ctx is done. On MySQL, it may wait for an open transaction that has
+// an idempotency key.
 func (g *Guard[Tx]) PruneReceipts(ctx context.Context, age time.Duration) (int64, error) {
 	milliseconds, err := pruneMilliseconds(age)
 	if err != nil {
@@ -212,8 +236,14 @@ func (g *Guard[Tx]) PruneReceipts(ctx context.Context, age time.Duration) (int64
 	var deleted int64
 	for {
 		var rows int64
-		err := g.retry(ctx, func() (err error) {
-			rows, err = g.driver.Exec(ctx, g.queries.pruneReceipts, milliseconds, MaxPruneRows)
+		// The statement needs read committed. At repeatable read, MySQL also locks the gaps between
+		// the rows that it scans. If it then waited for the receipt of an open job, no other key
+		// could insert a receipt into those gaps until that job had ended.
+		err := g.retryOwnTransaction(ctx, func(tx Conn) (err error) {
+			if _, err := g.database.mark(ctx, tx); err != nil { // for the idle timeout
+				return err
+			}
+			rows, err = tx.Exec(ctx, g.queries.pruneReceipts, milliseconds, MaxPruneRows)
 			return err
 		})
 		if err != nil {

@@ -96,7 +96,7 @@ WHERE resource = ? AND token = ? AND registered = token`),
 		tryLockFence: s.bind(`SELECT 1 FROM palisade_fence WHERE resource = ?` + s.skipLocked),
 		refreshFence: s.bind(`UPDATE palisade_fence SET at = ` + s.now + ` WHERE resource = ?`),
 
-		listFences:   s.bind(`SELECT resource, ` + prunable + ` FROM palisade_fence WHERE resource > ? ORDER BY resource LIMIT ?`),
+		listFences:   s.bind(`SELECT resource, ` + prunable + ` FROM palisade_fence WHERE resource >= ? ORDER BY resource LIMIT ?`),
 		tryLockFloor: s.bind(`SELECT token FROM palisade_floor WHERE bucket = ?` + s.skipLocked),
 		tryLockPrunable: s.bind(`SELECT resource, token, registered FROM palisade_fence
 WHERE ` + prunable + ` AND ` + inBatch + s.skipLocked),

@@ -43,7 +43,7 @@ func TestDoConcurrent_NoConflictWithinLease(t *testing.T) {
 		f := newFixture(t, tgt, sqlfence.Config{MaxAttempts: 1})
 		require.NoError(t, f.during(t, token.WithIdempotencyKey(document(5), "outer"), func() {
 			f.backdateFences(t) // so that the next call tries to record its use
-			_, err := f.guard.Do(t.Context(), document(5), func(ctx context.Context, _ *sql.Tx) ([]byte, error) {
+			_, err := f.guard.Do(boundedContext(t), document(5), func(ctx context.Context, _ *sql.Tx) ([]byte, error) {
 				_, err := f.guard.DoConcurrent(ctx, token.WithIdempotencyKey(document(5), "inner"), nothing)
 				return nil, err
 			})
@@ -111,8 +111,7 @@ func TestDoConcurrent_NestedDoesNotWaitForSuccessor(t *testing.T) {
 				return nil, statement(incrementWrites)(ctx, tx)
 			})
 			<-holding
-			ctx, cancel := context.WithTimeout(t.Context(), sqlfence.DefaultIdleTimeout/2)
-			defer cancel()
+			ctx := boundedContext(t)
 			runs := 0
 			_, err := f.guard.DoConcurrent(ctx, document(5), func(context.Context, *sql.Tx) ([]byte, error) {
 				runs++
@@ -125,6 +124,69 @@ func TestDoConcurrent_NestedDoesNotWaitForSuccessor(t *testing.T) {
 		require.NoError(t, (<-successor).err)
 		require.Equal(t, dbState{fence: 6, writes: 1}, f.dbState(t))
 	})
+}
+
+// A conflict makes the outer function run twice. Only an idempotency key, which docs/fencing/sql.md
+// therefore asks for, keeps the inner transaction from committing twice.
+func TestDoConcurrent_NestedCommitsOnce(t *testing.T) {
+	conflicts := map[sqlfence.Dialect]string{
+		sqlfence.PostgreSQL: `DO 'BEGIN RAISE serialization_failure; END'`,
+		sqlfence.MySQL:      `SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213`,
+	}
+	onEach(t, func(t *testing.T, tgt target) {
+		if tgt.dialect == sqlfence.SQLite {
+			t.Skip("SQLite has one writer")
+		}
+		f := newFixture(t, tgt, sqlfence.Config{})
+		innerCommits := func(outer, inner token.Lease) int64 {
+			before := f.dbState(t).writes
+			runs := 0
+			_, err := f.guard.DoConcurrent(boundedContext(t), outer, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+				runs++
+				_, err := f.guard.DoConcurrent(ctx, inner, f.increment(5))
+				if err != nil || runs > 1 {
+					return nil, err
+				}
+				return nil, statement(conflicts[tgt.dialect])(ctx, tx)
+			})
+			require.NoError(t, err)
+			require.Equal(t, 2, runs)
+			return f.dbState(t).writes - before
+		}
+		lease := document(5)
+		require.EqualValues(t, 2, innerCommits(lease, lease))
+		outer := token.WithIdempotencyKey(lease, "job 17")
+		require.EqualValues(t, 1, innerCommits(outer, token.WithIdempotencyKey(lease, "job 17: started")))
+	})
+}
+
+func TestDoConcurrent_IgnoresTakeoverInOtherSchema(t *testing.T) {
+	other := newFixture(t, postgresAt(sql.LevelReadCommitted), sqlfence.Config{})
+	require.NoError(t, other.during(t, document(5), func() {}))
+	f := newFixture(t, other.target, sqlfence.Config{})
+	require.NoError(t, f.during(t, document(5), func() {
+		require.NoError(t, beginSQL(t, other).fence(t.Context(), "document", 6))
+	}))
+}
+
+// A conflict within a lease must not cause another, and a stale holder must not be told to retry.
+func TestFence_NoNeedlessRetry(t *testing.T) {
+	f := newFixture(t, postgresAt(sql.LevelRepeatableRead), sqlfence.Config{})
+	snapshot := func() callerTx {
+		tx := beginSQL(t, f)
+		require.NoError(t, tx.exec(`SELECT count(*) FROM parent`))
+		return tx
+	}
+	stale := snapshot()
+	early := snapshot()
+	f.accept(t, "document", 5)
+	late := snapshot()
+
+	err := stale.fence(t.Context(), "document", 4)
+	require.ErrorIs(t, err, token.ErrStale)
+	require.False(t, f.dialect.Retryable(err))
+	require.True(t, f.dialect.Retryable(early.fence(t.Context(), "document", 5)))
+	require.NoError(t, late.fence(t.Context(), "document", 5))
 }
 
 // The old holder commits after the successor's snapshot, in either form. The successor must see
@@ -167,15 +229,21 @@ func TestFence_TakesOverWithOneRetry(t *testing.T) {
 
 type writeFunc func(context.Context, token.Lease, func(context.Context, *sql.Tx) ([]byte, error)) (token.Receipt, error)
 
-func TestFence_TakeoverKeepsLocalSearchPath(t *testing.T) {
+func TestFence_TakeoverKeepsLocalSettings(t *testing.T) {
 	f := newFixture(t, postgresAt(sql.LevelRepeatableRead), sqlfence.Config{})
 	require.NoError(t, f.during(t, document(5), func() {}))
 	var schema string
 	require.NoError(t, f.db.QueryRowContext(t.Context(), `SELECT current_schema()`).Scan(&schema))
 
+	const role = "pg_monitor" // any role that exists
+	f.exec(t, `GRANT USAGE ON SCHEMA `+schema+` TO `+role)
+	f.exec(t, `GRANT ALL ON ALL TABLES IN SCHEMA `+schema+` TO `+role)
+	f.exec(t, `ALTER TABLE palisade_fence ADD CHECK (current_user = '`+role+`') NOT VALID`)
+
 	other := newFixture(t, f.target, sqlfence.Config{})
 	tx := beginSQL(t, other)
 	require.NoError(t, tx.exec(`SET LOCAL search_path = `+schema))
+	require.NoError(t, tx.exec(`SET LOCAL ROLE `+role))
 	require.True(t, f.dialect.Retryable(tx.fence(t.Context(), "document", 6)))
 	require.EqualValues(t, 6, f.dbState(t).fence)
 	require.Zero(t, other.dbState(t))
@@ -192,7 +260,7 @@ func TestDo_NeighboringKeysDoNotConflict(t *testing.T) {
 		var write func(order int, n token.Token) error
 		write = func(order int, n token.Token) error {
 			w := token.Write{Resource: fmt.Sprint("order/", order), Token: n, IdempotencyKey: token.IdempotencyKey(n.String())}
-			_, err := f.guard.Do(t.Context(), w, func(context.Context, *sql.Tx) ([]byte, error) {
+			_, err := f.guard.Do(boundedContext(t), w, func(context.Context, *sql.Tx) ([]byte, error) {
 				if order%overlapping == 0 {
 					return nil, nil
 				}
@@ -241,7 +309,7 @@ func TestDoConcurrent_Pgx(t *testing.T) {
 	require.Equal(t, dbState{fence: 6, receipts: 1, writes: 1}, f.dbState(t))
 
 	f.backdateFences(t)
-	pruned, err := guard.PruneFences(t.Context(), pruneAge)
+	pruned, err := guard.PruneFences(t.Context(), "", pruneAge)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, pruned)
 	require.ErrorIs(t, guard.Read(t.Context(), document(5), func(context.Context, pgx.Tx) error { return nil }), token.ErrStale)

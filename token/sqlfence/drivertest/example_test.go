@@ -193,7 +193,7 @@ func Example_prune() {
 	defer closeAll()
 
 	const week = 7 * 24 * time.Hour
-	deleted, err := guard.PruneFences(ctx, week)
+	deleted, err := guard.PruneFences(ctx, "order/", week)
 	fmt.Println(deleted, err)
 	// Output: 0 <nil>
 }

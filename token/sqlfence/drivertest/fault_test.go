@@ -133,6 +133,8 @@ var errFault = errors.New("injected driver failure")
 // faultyConnector wraps a real connector and fails one driver call.
 type faultyConnector struct {
 	driver.Connector
+	// before, if set, is called before each statement, including BEGIN and COMMIT.
+	before func(conn driver.Conn, statement string)
 
 	mu    sync.Mutex
 	at    int  // number of the failing call, from 1; zero for none
@@ -181,6 +183,9 @@ func intercept[T any](c *faultyConn, query string, do func() (T, error)) (T, err
 	var zero T
 	if c.broken {
 		return zero, errFault
+	}
+	if c.f.before != nil {
+		c.f.before(c.Conn, query)
 	}
 	if !c.f.fault(query) {
 		return do()

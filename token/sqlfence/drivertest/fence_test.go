@@ -346,8 +346,13 @@ func TestFence_WrongDialectCommitsNothing(t *testing.T) {
 
 func TestFence_MissingTable(t *testing.T) {
 	onEachTx(t, func(t *testing.T, f fixture, begin beginFunc) {
-		f.exec(t, `DROP TABLE palisade_fence`)
 		const hint = "call sqlfence.Migrate"
+		f.exec(t, `DROP TABLE document`)
+		err := (<-f.goDo(t.Context(), 5, f.increment(5))).err
+		require.Error(t, err)
+		require.NotContains(t, err.Error(), hint)
+
+		f.exec(t, `DROP TABLE palisade_fence`)
 		require.ErrorContains(t, begin(t, f).fence(t.Context(), "document", 5), hint)
 		require.ErrorContains(t, (<-f.goDo(t.Context(), 5, f.increment(5))).err, hint)
 	})
@@ -408,6 +413,8 @@ func TestFence_UsesEachKeyOfLease(t *testing.T) {
 		require.NoError(t, write(fakeLease{{Resource: "bob", Token: 900}}))
 		require.NoError(t, write(fakeLease{{Resource: "ada", Token: 5}}))
 		require.ErrorIs(t, write(fakeLease{{Resource: "ada", Token: 6}, {Resource: "bob", Token: 899}}), token.ErrStale)
+		keyed := token.Write{Resource: "bob", Token: 900, IdempotencyKey: "export"}
+		require.ErrorIs(t, write(fakeLease{{Resource: "ada", Token: 6}, keyed}), token.ErrInvalid)
 		require.ErrorIs(t, write(fakeLease{}), token.ErrInvalid)
 		require.ErrorIs(t, write(nil), token.ErrInvalid)
 	})

@@ -123,7 +123,7 @@ func pruneLists(t *testing.T, g fencetest.Guard) {
 		l.exec(t, `UPDATE palisade_fence SET at = '2000-01-01' WHERE registered <> 0`)
 	}
 	time.Sleep(2 * age)
-	_, err := l.guard.PruneFences(t.Context(), age)
+	_, err := l.guard.PruneFences(t.Context(), "", age)
 	require.NoError(t, err)
 }
 

@@ -50,6 +50,14 @@ func TestMain(m *testing.M) {
 // maxConnections exceeds the number of concurrent calls in any test.
 const maxConnections = 40
 
+// boundedContext returns the context of a call that must not wait for a lock. It ends before the
+// idle timeout would release that lock.
+func boundedContext(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), sqlfence.DefaultIdleTimeout/2)
+	t.Cleanup(cancel)
+	return ctx
+}
+
 // target is a database configuration under test.
 type target struct {
 	name    string

@@ -6,6 +6,7 @@ import (
 	"hash/crc32"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -25,15 +26,14 @@ func (f fixture) backdateFences(t *testing.T) {
 
 func (f fixture) prune(t *testing.T) int {
 	t.Helper()
-	deleted, err := f.guard.PruneFences(t.Context(), pruneAge)
+	deleted, err := f.guard.PruneFences(t.Context(), "", pruneAge)
 	require.NoError(t, err)
 	return int(deleted)
 }
 
 func (f fixture) pruneAll(t *testing.T) int {
 	t.Helper()
-	f.backdateFences(t)
-	return f.prune(t)
+	return f.prunePrefix(t, "")
 }
 
 // A leader's token is far below those of the orders, of which there are enough to fill batches.
@@ -64,6 +64,67 @@ func TestPruneFences_KeepsLeaderThatWrites(t *testing.T) {
 		_, err := f.guard.DoConcurrent(t.Context(), idle, nothing)
 		require.Equal(t, &token.StaleError{Resource: idle.Resource, Given: 5, Highest: 100, Pruned: true}, err)
 	})
+}
+
+// prunePrefix prunes all fences under prefix, however recently they were used.
+func (f fixture) prunePrefix(t *testing.T, prefix string) int {
+	t.Helper()
+	f.backdateFences(t)
+	deleted, err := f.guard.PruneFences(t.Context(), prefix, pruneAge)
+	require.NoError(t, err)
+	return int(deleted)
+}
+
+// The leader follows docs/fencing.md: it calls Accept once, and then does not write for weeks.
+func TestPruneFences_KeepsIdleLeaderOutsidePrefix(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		// These have the same CRC-32, and so the same floor.
+		const election, order = "plumless", "buckeroo"
+		const leader, standby = 5, 6
+		f.accept(t, election, leader)
+		f.accept(t, order, 100)
+		require.Equal(t, 1, f.prunePrefix(t, "buck"))
+		f.accept(t, election, leader)
+		f.accept(t, election, standby)
+
+		require.Equal(t, 1, f.prunePrefix(t, "plum"))
+		err := f.guard.Accept(t.Context(), token.Write{Resource: order, Token: 99})
+		require.ErrorIs(t, err, token.ErrStale, "pruning a lower fence must not lower the floor")
+	})
+}
+
+func TestPruneFences_PrefixIsLiteral(t *testing.T) {
+	// No prefix begins with another.
+	prefixes := []string{"a%", "a_", `a\`, "a'", "a ", "ab", "aB", "Ab", "áb", "🔒", "🔑", "\U0010FFFF"}
+	suffixes := []string{"", "\t", "\U0010FFFF1"}
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		f.accept(t, "a", 5)
+		for _, prefix := range prefixes {
+			for _, suffix := range suffixes {
+				f.accept(t, prefix+suffix, 5)
+			}
+		}
+		for _, prefix := range prefixes {
+			require.Equal(t, len(suffixes), f.prunePrefix(t, prefix), "%q", prefix)
+		}
+		for _, prefix := range []string{"a\x00", "\xc3"} {
+			_, err := f.guard.PruneFences(t.Context(), prefix, pruneAge)
+			require.ErrorIs(t, err, token.ErrInvalid)
+		}
+	})
+}
+
+// DoConcurrent records its use only once a second, so its fence must be kept for a second longer.
+func TestPruneFences_AllowsForUnrecordedUse(t *testing.T) {
+	f := newFixture(t, postgresAt(sql.LevelReadCommitted), sqlfence.Config{})
+	start := time.Now()
+	require.NoError(t, f.during(t, document(5), func() {}))
+	f.exec(t, `UPDATE palisade_fence SET at = at - make_interval(secs => $1)`, pruneAge.Seconds())
+	if f.prune(t) > 0 {
+		require.GreaterOrEqual(t, time.Since(start), time.Second)
+	}
 }
 
 // Another holder writes, and its fence is pruned, between the transaction's snapshot and Fence.
@@ -116,7 +177,9 @@ func TestPruneFences_DoesNotWaitForTransactions(t *testing.T) {
 		tx := beginSQL(t, f)
 		require.NoError(t, tx.fence(t.Context(), "locked", 5))
 		require.NoError(t, tx.fence(t.Context(), created, 5))
-		require.Equal(t, unused, f.prune(t))
+		deleted, err := f.guard.PruneFences(boundedContext(t), "", pruneAge)
+		require.NoError(t, err)
+		require.EqualValues(t, unused, deleted)
 		require.NoError(t, tx.commit())
 		require.Equal(t, 1, f.prune(t), sameFloor)
 	})
