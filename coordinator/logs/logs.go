@@ -58,9 +58,10 @@ type Options struct {
 	// "order/4711" to "order/{id}". Error text that could contain keys is then
 	// omitted. Request IDs, and the reason in the record "lock revoked", are logged unchanged.
 	//
-	// NormalizeKey also applies to the records that the Coordinator writes to its own Logger, and to
-	// the election keys in package metrics. For that, put the result of New into Observers without
-	// wrapping it. If several observers have a NormalizeKey, the Coordinator uses the first.
+	// NormalizeKey also applies to the records that the Coordinator writes to its own Logger, and
+	// to the election keys in package metrics. For that, put the result of New into Observers
+	// without wrapping it. If several observers have a NormalizeKey, the Coordinator uses the
+	// first.
 	//
 	// NormalizeKey must be safe for concurrent use.
 	NormalizeKey func(key string) string

@@ -22,7 +22,7 @@ x-environment: &environment
 
 x-service-environment: &service-environment
   <<: *environment
-  DATABASE_URL: postgres://ledger:ledger@postgres:5432/ledger?sslmode=disable
+  DATABASE_URL: postgres://ledger:ledger@postgres:5432/ledger?sslmode=disable&lock_timeout=10s
 
 # This name resolves to all containers of the service "member".
 x-seeds: &seeds member:7400

@@ -79,7 +79,8 @@ func (l *leader) recordAll(ctx context.Context, lease *coordinator.Lease) error 
 // take turns, because they share one lease.
 func (l *leader) record(ctx context.Context, lease *coordinator.Lease, account string) error {
 	_, err := l.store.guard.DoConcurrent(ctx, lease, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
-		// Read inside the transaction. Until the fence is raised, the previous leader can still write.
+		// Read inside the transaction. Until the fence is raised, the previous leader can still
+		// write.
 		cents, err := readBalance(ctx, tx, account)
 		if err != nil {
 			return nil, err

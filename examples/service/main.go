@@ -72,8 +72,8 @@ func run(ctx context.Context) error {
 	}
 	defer apiListener.Close()
 
-	// 1. The probes, which must answer while the coordinator opens and closes. They share a port with
-	// the metrics and the dashboard, which the application's callers must not see.
+	// 1. The probes, which must answer while the coordinator opens and closes. They share a port
+	// with the metrics and the dashboard, which the application's callers must not see.
 	var observers []coordinator.Observer
 	probes := observe.Install(&observers, observe.Options{Ready: s.ready})
 	probeServer := &http.Server{Handler: probes, ReadHeaderTimeout: readTimeout}

@@ -80,7 +80,8 @@ func newCluster(t *testing.T, dsn string, ttl time.Duration) (members []*process
 // TestService runs a cluster of separate processes. It needs the connection string of a PostgreSQL
 // superuser in PALISADE_POSTGRES.
 func TestService(t *testing.T) {
-	// A lease outlasts every wait in the test. If a leader has a successor, it has therefore resigned.
+	// A lease outlasts every wait in the test. If a leader has a successor, it has therefore
+	// resigned.
 	const ttl = 10 * time.Minute
 	db := newDatabase(t)
 	role := db.schema

@@ -54,7 +54,7 @@ func openStore(url string, development bool) (*store, error) {
 	if url == "" {
 		// In a cluster, each process would have its own SQLite file, and so its own balances.
 		if !development {
-			return nil, errors.New("DATABASE_URL is not set; want a value such as postgres://user:password@host/database, " +
+			return nil, errors.New("DATABASE_URL is not set; want a value such as postgres://user:password@host/database?lock_timeout=10s, " +
 				"or PALISADE_DEVELOPMENT=true for a single process on SQLite")
 		}
 		driver = "sqlite"

@@ -103,7 +103,8 @@ func TestTransfers_KillsAndPauses(t *testing.T) {
 		})
 	}
 
-	// Each fault must find transfers in progress, and so waits for the recovery from the previous one.
+	// Each fault must find transfers in progress, and so waits for the recovery from the previous
+	// one.
 	awaitTransfers := func() {
 		applied := func() int {
 			mu.Lock()
@@ -119,8 +120,8 @@ func TestTransfers_KillsAndPauses(t *testing.T) {
 		p.signal(s)
 		return p
 	}
-	// A random fault rarely finds a process between its read of a balance and its write. signalWriter
-	// keeps one there by locking the table.
+	// A random fault rarely finds a process between its read of a balance and its write.
+	// signalWriter keeps one there by locking the table.
 	signalWriter := func(s os.Signal) *process {
 		const blockedWriter = `SELECT coalesce(min(application_name), '-1')::int FROM pg_stat_activity
 			WHERE pg_backend_pid() = ANY(pg_blocking_pids(pid)) AND query LIKE 'UPDATE accounts%'`
