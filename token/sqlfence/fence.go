@@ -46,7 +46,7 @@ import (
 // the raised fence alone, so the retry succeeds. An earlier [Guard.Accept] avoids that conflict.
 //
 // For one key, Fence runs one statement on PostgreSQL, a second if the key has no fence yet, and
-// four more if it has to wait. It runs two on SQLite, and up to seven on MySQL.
+// three more if it has to wait. It runs two on SQLite, and up to seven on MySQL.
 func Fence(ctx context.Context, tx *sql.Tx, d Dialect, lease token.Lease) error {
 	if tx == nil {
 		return fmt.Errorf("%w: tx is nil", token.ErrInvalid)

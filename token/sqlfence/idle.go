@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+
+	"github.com/palisade-go/palisade/token"
 )
 
 // A holder that pauses inside a transaction keeps its row locks, and thereby blocks its successor.
@@ -26,7 +28,7 @@ import (
 //
 // A statement can fail without ending the caller's transaction only after a savepoint, which costs
 // two round trips. To avoid those when there is no wait, each fence has an advisory lock, which
-// postgresRaise tries before it locks the row. Only if that fails does waitForFence run.
+// postgresRaise tries before it locks the row. Only if that fails does waitAndRaise run.
 //
 // lock_timeout cannot replace rule 3. It would also apply to the application's statements, and it
 // starts again whenever the row passes to another transaction.
@@ -36,46 +38,50 @@ const (
 
 	// postgresSetIdleTimeout implements rule 1 for a default of $1, such as '30000ms'. It returns
 	// the timeout that it has set.
-	postgresSetIdleTimeout = `set_config('idle_in_transaction_session_timeout', CASE
-WHEN current_setting('palisade.idle_timeout', true) <> '' THEN current_setting('palisade.idle_timeout')
-WHEN ` + postgresIdleSetting + `::interval BETWEEN '1ms' AND $1::text::interval THEN ` + postgresIdleSetting + `
-ELSE $1::text END, true)`
+	postgresSetIdleTimeout = `set_config('idle_in_transaction_session_timeout', coalesce(
+nullif(current_setting('palisade.idle_timeout', true), ''),
+CASE WHEN nullif(` + postgresIdleSetting + `, '0')::interval < $1::text::interval THEN ` + postgresIdleSetting + ` END,
+$1::text), true)`
 
 	// postgresSetTimeouts implements rules 1 and 2 until the transaction ends, and is never null.
-	// CASE fixes the order of evaluation. A server on another system than Linux lacks
-	// tcp_user_timeout, and would log each attempt to set it.
-	postgresSetTimeouts = `CASE WHEN ` + postgresSetIdleTimeout + ` = '0' THEN ''
-WHEN version() NOT LIKE '%linux%' THEN ''
-WHEN (current_setting('tcp_user_timeout') || 'ms')::interval BETWEEN '1ms' AND ` + postgresIdleSetting + `::interval THEN ''
-ELSE set_config('tcp_user_timeout', ` + postgresIdleSetting + `, true) END`
+	// A server on another system than Linux lacks tcp_user_timeout, and would log each attempt to
+	// set it. There, the expression sets the idle timeout twice instead.
+	postgresSetTimeouts = `set_config(
+CASE WHEN version() LIKE '%linux%' THEN 'tcp_user_timeout' ELSE 'idle_in_transaction_session_timeout' END,
+` + postgresSetIdleTimeout + `, true)`
 
 	// postgresFenceSeed is the seed with which a resource is hashed to the key of its advisory
 	// lock. Advisory locks belong to the whole database, so the table's ID keeps two schemas apart.
 	postgresFenceSeed = `'palisade_fence'::regclass::oid::bigint`
 
-	// postgresWaitForFence takes the advisory lock of resource $1, and then fails if rule 3 says
-	// so. SQL has no function that raises an error, so it casts a message to an integer.
-	postgresWaitForFence = `SELECT (CASE
-WHEN clock_timestamp() - statement_timestamp() > nullif(` + postgresIdleSetting + `, '0')::interval / 2
-THEN 'sqlfence: long wait for a fence; the client will try again' END)::integer
-FROM pg_advisory_xact_lock(hashtextextended($1, ` + postgresFenceSeed + `))`
+	// postgresWaitAndRaise is like postgresRaise for resource $1 and token $2, but waits for the
+	// advisory lock, and then fails if rule 3 says so. SQL has no function that raises an error, so
+	// it casts a message to an integer.
+	//
+	// The wait and the raise are one statement. At repeatable read, most waiters get a conflict,
+	// and each would otherwise keep the lock for a round trip before it fails.
+	postgresWaitAndRaise = `INSERT INTO palisade_fence AS f (resource, token) SELECT $1::text, $2::bigint
+FROM pg_advisory_xact_lock(hashtextextended($1, ` + postgresFenceSeed + `))
+WHERE (CASE WHEN clock_timestamp() - statement_timestamp() > nullif(` + postgresIdleSetting + `, '0')::interval / 2
+THEN 'sqlfence: long wait for a fence; the client will try again' END)::integer IS NULL
+` + postgresRaiseExisting
 )
 
-// waitForFence blocks until tx has the advisory lock of the resource's fence. It implements rule 3.
-func waitForFence(ctx context.Context, tx Conn, resource string) error {
+// waitAndRaise repeats postgresWaitAndRaise until rule 3 lets it pass, and scans its row into dest.
+func waitAndRaise(ctx context.Context, tx Conn, w token.Write, dest ...any) (raised bool, err error) {
 	if err := execAll(ctx, tx, `SAVEPOINT palisade_wait`); err != nil {
-		return err
+		return false, err
 	}
 	for {
-		_, err := queryRow(ctx, tx, postgresWaitForFence, []any{resource}, new(any))
+		raised, err := queryRow(ctx, tx, postgresWaitAndRaise, []any{w.Resource, int64(w.Token)}, dest...)
 		if err == nil {
-			return execAll(ctx, tx, `RELEASE palisade_wait`)
+			return raised, execAll(ctx, tx, `RELEASE palisade_wait`)
 		}
 		if sqlState(err) != postgresInvalidText {
-			return err
+			return false, err
 		}
 		if err := execAll(ctx, tx, `ROLLBACK TO palisade_wait`); err != nil {
-			return err
+			return false, err
 		}
 	}
 }

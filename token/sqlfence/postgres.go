@@ -64,7 +64,8 @@ WHERE ` + postgresSetTimeouts + ` IS NOT NULL`
 	postgresRaise = `INSERT INTO palisade_fence AS f (resource, token) SELECT $2::text, $3::bigint
 WHERE CASE WHEN ` + postgresSetTimeouts + ` IS NOT NULL
 THEN pg_try_advisory_xact_lock(hashtextextended($2, ` + postgresFenceSeed + `)) END
-ON CONFLICT (resource) DO UPDATE
+` + postgresRaiseExisting
+	postgresRaiseExisting = `ON CONFLICT (resource) DO UPDATE
 SET previous = coalesce(f.token, 0), token = greatest(f.token, excluded.token), at = excluded.at
 RETURNING previous, registered`
 	// postgresLockFloor is a statement of its own, because a subquery slows postgresRaise even when
@@ -80,10 +81,7 @@ func (p postgres) raise(ctx context.Context, tx Conn, w token.Write) (fence, err
 	args := []any{p.idleSetting(), w.Resource, int64(w.Token)}
 	raised, err := queryRow(ctx, tx, postgresRaise, args, &column, &registered)
 	if err == nil && !raised {
-		if err := waitForFence(ctx, tx, w.Resource); err != nil {
-			return fence{}, err
-		}
-		raised, err = queryRow(ctx, tx, postgresRaise, args, &column, &registered)
+		raised, err = waitAndRaise(ctx, tx, w, &column, &registered)
 	}
 	if err != nil {
 		return fence{}, err

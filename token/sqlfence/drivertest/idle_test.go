@@ -175,14 +175,14 @@ func TestIdleTimeout_Precedence(t *testing.T) {
 		timeout time.Duration
 		want    string
 	}{
-		"default":          {postgresWith(nil), 0, "30s 30000 0"},
-		"configured":       {postgresWith(nil), time.Minute, "1min 60000 0"},
-		"simple protocol":  {simple, time.Minute, "1min 60000 0"},
-		"shorter settings": {postgresWith(settings{idle: "7s", "tcp_user_timeout": "5s"}), time.Minute, "7s 5000 0"},
-		"longer settings":  {postgresWith(settings{idle: "1d", "tcp_user_timeout": "1h"}), 0, "30s 30000 0"},
-		"breakpoint":       {postgresWith(settings{idle: "7s", own: "1h"}), time.Minute, "1h 3600000 0"},
-		"no limit":         {postgresWith(settings{own: "0"}), 0, "0 0 0"},
-		"lock timeout":     {postgresWith(settings{"lock_timeout": "9s"}), 0, "30s 30000 9s"},
+		"default":         {postgresWith(nil), 0, "30s 30000 0"},
+		"configured":      {postgresWith(nil), time.Minute, "1min 60000 0"},
+		"simple protocol": {simple, time.Minute, "1min 60000 0"},
+		"shorter setting": {postgresWith(settings{idle: "7s"}), time.Minute, "7s 7000 0"},
+		"longer settings": {postgresWith(settings{idle: "1d", "tcp_user_timeout": "1h"}), 0, "30s 30000 0"},
+		"breakpoint":      {postgresWith(settings{idle: "7s", own: "1h"}), time.Minute, "1h 3600000 0"},
+		"no limit":        {postgresWith(settings{own: "0"}), 0, "0 0 0"},
+		"lock timeout":    {postgresWith(settings{"lock_timeout": "9s"}), 0, "30s 30000 9s"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t, tc.target, sqlfence.Config{IdleTimeout: tc.timeout})
