@@ -24,14 +24,18 @@ import (
 // pauses while one of its transactions has the fence and seven wait for it. The server ends the
 // first after one timeout, and gives the fence to the second, which becomes idle only now. The
 // successor would wait for eight timeouts. With the rule, the seven statements fail, and only a
-// process that runs sends its statement again. The wait is at most one and a half timeouts.
+// process that runs sends its statement again.
+//
+// The second statement is exempt. Suppose that the old holder still runs long transactions. Its
+// successor would fail after each, and lose its turn to a transaction that began to wait later.
 //
 // A statement can fail without ending the caller's transaction only after a savepoint, which costs
 // two round trips. To avoid those when there is no wait, each fence has an advisory lock, which
 // postgresRaise tries before it locks the row. Only if that fails does waitAndRaise run.
 //
-// lock_timeout cannot replace rule 3. It would also apply to the application's statements, and it
-// starts again whenever the row passes to another transaction.
+// Timeouts still add up if the paused transactions are in their second wait, or if they wait for
+// each other on several keys or on the application's rows. Only lock_timeout covers those cases. It
+// also fails statements of a healthy program, so the guide asks the user to set it.
 
 const (
 	postgresIdleSetting = `current_setting('idle_in_transaction_session_timeout')`
@@ -55,35 +59,39 @@ CASE WHEN version() LIKE '%linux%' THEN 'tcp_user_timeout' ELSE 'idle_in_transac
 	postgresFenceSeed = `'palisade_fence'::regclass::oid::bigint`
 
 	// postgresWaitAndRaise is like postgresRaise for resource $1 and token $2, but waits for the
-	// advisory lock, and then fails if rule 3 says so. SQL has no function that raises an error, so
+	// advisory lock, and then applies rule 3 if $3 is true. SQL has no function that raises an error, so
 	// it casts a message to an integer.
 	//
 	// The wait and the raise are one statement. At repeatable read, most waiters get a conflict,
 	// and each would otherwise keep the lock for a round trip before it fails.
 	postgresWaitAndRaise = `INSERT INTO palisade_fence AS f (resource, token) SELECT $1::text, $2::bigint
 FROM pg_advisory_xact_lock(hashtextextended($1, ` + postgresFenceSeed + `))
-WHERE (CASE WHEN clock_timestamp() - statement_timestamp() > nullif(` + postgresIdleSetting + `, '0')::interval / 2
+WHERE (CASE WHEN $3::boolean
+AND clock_timestamp() - statement_timestamp() > nullif(` + postgresIdleSetting + `, '0')::interval / 2
 THEN 'sqlfence: long wait for a fence; the client will try again' END)::integer IS NULL
 ` + postgresRaiseExisting
 )
 
-// waitAndRaise repeats postgresWaitAndRaise until rule 3 lets it pass, and scans its row into dest.
+// waitAndRaise runs postgresWaitAndRaise, a second time if rule 3 fails it, and scans its row into
+// dest.
 func waitAndRaise(ctx context.Context, tx Conn, w token.Write, dest ...any) (raised bool, err error) {
+	attempt := func(failAfterLongWait bool) (bool, error) {
+		return queryRow(ctx, tx, postgresWaitAndRaise, []any{w.Resource, int64(w.Token), failAfterLongWait}, dest...)
+	}
 	if err := execAll(ctx, tx, `SAVEPOINT palisade_wait`); err != nil {
 		return false, err
 	}
-	for {
-		raised, err := queryRow(ctx, tx, postgresWaitAndRaise, []any{w.Resource, int64(w.Token)}, dest...)
-		if err == nil {
-			return raised, execAll(ctx, tx, `RELEASE palisade_wait`)
-		}
-		if sqlState(err) != postgresInvalidText {
-			return false, err
-		}
+	raised, err = attempt(true)
+	if sqlState(err) == postgresInvalidText {
 		if err := execAll(ctx, tx, `ROLLBACK TO palisade_wait`); err != nil {
 			return false, err
 		}
+		raised, err = attempt(false)
 	}
+	if err != nil {
+		return false, err
+	}
+	return raised, execAll(ctx, tx, `RELEASE palisade_wait`)
 }
 
 // errLockTimeout is the conflict of one of the guard's own statements that reached PostgreSQL's

@@ -141,6 +141,41 @@ func TestIdleTimeout_SparesLongJobAndItsWaiter(t *testing.T) {
 	require.Equal(t, dbState{fence: 5, writes: 1}, f.dbState(t), "the write before Fence is kept")
 }
 
+// The old holder keeps running long transactions, and always has another one waiting.
+func TestIdleTimeout_LongWaitLosesOnlyOneTurn(t *testing.T) {
+	f := newFixture(t, postgresAt(sql.LevelReadCommitted), sqlfence.Config{})
+	goFence := func(tx callerTx, n token.Token) chan error {
+		done := make(chan error, 1)
+		go func() { done <- tx.fence(t.Context(), "document", n) }()
+		return done
+	}
+	holder := beginSQL(t, f)
+	require.NoError(t, holder.fence(t.Context(), "document", 5))
+	successor := beginSQL(t, f)
+	require.NoError(t, successor.exec(`SET LOCAL palisade.idle_timeout = '2s'`))
+	successorFenced := goFence(successor, 6)
+
+	for range 2 {
+		f.waitBlocked(t, 1)
+		next := beginSQL(t, f)
+		nextFenced := goFence(next, 5)
+		f.waitBlocked(t, 2)
+		require.NoError(t, holder.exec(`SELECT pg_sleep(1.1)`))
+		require.NoError(t, holder.commit())
+		select {
+		case err := <-nextFenced:
+			require.NoError(t, err)
+			holder = next
+		case err := <-successorFenced:
+			require.NoError(t, err)
+			require.NoError(t, successor.commit())
+			require.ErrorIs(t, <-nextFenced, token.ErrStale)
+			return
+		}
+	}
+	t.Fatal("the successor lost two turns")
+}
+
 func TestIdleTimeout_EndsPausedReader(t *testing.T) {
 	skipUnlessTCP(t)
 	f := newFixture(t, postgresAt(sql.LevelReadCommitted), sqlfence.Config{})
