@@ -182,7 +182,7 @@ func (e *Election) Run(ctx context.Context, value string, lead func(context.Cont
 			// each of them in turn, although a new request gets a token above the fence.
 			process.Elections().StaleTerms.Add(1)
 			process.Logger().Warn("the leader's token is stale; campaigning again", "key", e.key, "token", lease.Token(), "cause", err)
-			if time.Since(elected) > maxBackoff {
+			if time.Since(elected) > maxBackoff { // after a long term, this is a new failure
 				backoff = minBackoff
 			}
 		case running.Err() != nil && (err == nil || bridge.IsCancellation(running, err)):

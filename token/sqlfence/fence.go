@@ -197,7 +197,7 @@ func raiseChecked(ctx context.Context, db database, tx Conn, w token.Write, r ru
 		err = fmt.Errorf("%w: %w", errOldSnapshot, err)
 	}
 	if err != nil {
-		return fence{}, fmt.Errorf("sqlfence: raise fence: %w", wrapLockTimeout(err))
+		return fence{}, fmt.Errorf("sqlfence: raise fence of %.64q: %w", w.Resource, wrapLockTimeout(err))
 	}
 	return previous, previous.check(w, r)
 }

@@ -20,11 +20,11 @@ import (
 // large result. The socket's buffers fill, and the server blocks in a write. The session is then
 // active, not idle, so only tcp_user_timeout ends it.
 //
-// 3. A statement that has waited for half the timeout does not get the fence. Suppose that a holder
-// pauses while one of its transactions has the fence and seven wait for it. The server ends the
-// first after one timeout, and gives the fence to the second, which becomes idle only now. The
-// successor would wait for eight timeouts. With the rule, the seven statements fail, and only a
-// process that runs sends its statement again.
+// 3. A statement that gets the fence after waiting over half the timeout fails, which releases the
+// fence. Suppose that a holder pauses while one of its transactions has the fence and seven wait
+// for it. The server ends the first after one timeout, and gives the fence to the second, which
+// becomes idle only now. The successor would wait for eight timeouts. With the rule, the seven
+// statements fail, and only a process that runs sends its statement again.
 //
 // The second statement is exempt. Suppose that the old holder still runs long transactions. Its
 // successor would fail after each, and lose its turn to a transaction that began to wait later.
@@ -59,8 +59,8 @@ CASE WHEN version() LIKE '%linux%' THEN 'tcp_user_timeout' ELSE 'idle_in_transac
 	postgresFenceSeed = `'palisade_fence'::regclass::oid::bigint`
 
 	// postgresWaitAndRaise is like postgresRaise for resource $1 and token $2, but waits for the
-	// advisory lock, and then applies rule 3 if $3 is true. SQL has no function that raises an error, so
-	// it casts a message to an integer.
+	// advisory lock, and then applies rule 3 if $3 is true. SQL has no function that raises an
+	// error, so it casts a message to an integer.
 	//
 	// The wait and the raise are one statement. At repeatable read, most waiters get a conflict,
 	// and each would otherwise keep the lock for a round trip before it fails.

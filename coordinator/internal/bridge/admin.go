@@ -49,7 +49,7 @@ type Admin interface {
 	Elections() *Elections
 	// Logger returns the process's logger, which never blocks, and applies Redaction.
 	Logger() *slog.Logger
-	// Redaction returns that of the first observer that has one, or nil.
+	// Redaction returns how the process hides keys, or nil if no observer sets NormalizeKey.
 	Redaction() *Redaction
 	// Counters returns the totals that tests check.
 	Counters() Counters

@@ -39,7 +39,7 @@ func TestSQLite_RetriesWhenBusy(t *testing.T) {
 			w := token.Write{Resource: "another", Token: 1, IdempotencyKey: "export"}
 			_, err := limited.Do(ctx, w, f.increment(1))
 			require.ErrorIs(t, err, sqlfence.ErrContended, "one lock for the whole file")
-			require.ErrorContains(t, err, "after 3 attempts: sqlfence: raise fence: ")
+			require.ErrorContains(t, err, `after 3 attempts: sqlfence: raise fence of "`)
 			require.ErrorContains(t, err, "SQLITE_BUSY")
 
 			retried := make(chan error, 1)
