@@ -88,7 +88,7 @@ func TestService(t *testing.T) {
 	password := rand.Text()
 	db.exec(fmt.Sprintf(`CREATE ROLE %s NOLOGIN PASSWORD '%s'; GRANT ALL ON SCHEMA %s TO %[1]s`, role, password, db.schema))
 	t.Cleanup(func() { db.exec(fmt.Sprintf(`DROP OWNED BY %s; DROP ROLE %[1]s`, role)) })
-	members, client := newCluster(t, db.dsn(db.Config().Host, db.Config().Port)+" user="+role+" password="+password, ttl)
+	members, client := newCluster(t, db.dsn()+" user="+role+" password="+password, ttl)
 	processes := append(slices.Clone(members), client)
 	awaitRow := func() row {
 		last := db.lastRow()
@@ -328,11 +328,11 @@ func newDatabase(t *testing.T) *database {
 	return db
 }
 
-// dsn returns a connection string for the schema, on a server at the given address.
-func (db *database) dsn(host string, port uint16) string {
+// dsn returns a connection string for the schema.
+func (db *database) dsn() string {
 	c := db.Config()
 	return fmt.Sprintf("host='%s' port=%d user='%s' password='%s' dbname='%s' search_path=%s",
-		host, port, c.User, c.Password, c.Database, db.schema)
+		c.Host, c.Port, c.User, c.Password, c.Database, db.schema)
 }
 
 func (db *database) exec(statement string) {

@@ -101,7 +101,7 @@ func TestFenceTorture(t *testing.T) {
 	testutil.Nightly(t)
 	t.Run("PostgreSQL", func(t *testing.T) {
 		schema := newDatabase(t)
-		dsn := schema.dsn(schema.Config().Host, schema.Config().Port)
+		dsn := schema.dsn()
 		writerDSN := fmt.Sprintf("%s pool_max_conns=%d palisade.idle_timeout=%d", dsn, writerConnections, idleTimeout.Milliseconds())
 		torture(t, openDB(t, "pgx", dsn), sqlfence.PostgreSQL, "DATABASE_URL="+writerDSN)
 	})

@@ -35,7 +35,7 @@ func TestTransfers_KillsAndPauses(t *testing.T) {
 	)
 	seed := testutil.Seed(t)
 	db := newDatabase(t)
-	members, client := newCluster(t, db.dsn(db.Config().Host, db.Config().Port), ttl)
+	members, client := newCluster(t, db.dsn(), ttl)
 	processes := append(members, client)
 	for i, p := range processes {
 		p.env = append(p.env, fmt.Sprint("PGAPPNAME=", i))

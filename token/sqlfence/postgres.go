@@ -60,7 +60,8 @@ WHERE ` + postgresSetTimeouts + ` IS NOT NULL`
 	// It must not search palisade_fence with a SELECT or an UPDATE. At serializable, those take a
 	// predicate lock on a page of the index, which conflicts with inserts of neighboring keys.
 	//
-	// It returns no row if another transaction has the fence's advisory lock; see idle.go.
+	// It returns no row if another transaction has the fence's advisory lock; see idle.go. The wait
+	// that follows needs the timeouts too. CASE sets them first, whereas AND has no fixed order.
 	postgresRaise = `INSERT INTO palisade_fence AS f (resource, token) SELECT $2::text, $3::bigint
 WHERE CASE WHEN ` + postgresSetTimeouts + ` IS NOT NULL
 THEN pg_try_advisory_xact_lock(hashtextextended($2, ` + postgresFenceSeed + `)) END
