@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -12,6 +13,10 @@ import (
 	"golang.org/x/mod/semver"
 	"golang.org/x/tools/go/packages"
 )
+
+// driverChange matches apidiff's message about one of sqlfence's driver interfaces, which are
+// outside the compatibility promise.
+var driverChange = regexp.MustCompile(`^\./token/sqlfence\.(Driver|Conn|Transaction|NewWithDriver|FenceWithDriver)\b`)
 
 // checkAPI compares the public API of the working tree with that of the latest release, and prints
 // the differences to out. It returns an error if one of them is incompatible, unless the newest
@@ -41,7 +46,9 @@ func checkAPI(repo string, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	breaks := slices.ContainsFunc(report.Changes, func(c apidiff.Change) bool { return !c.Compatible })
+	breaks := slices.ContainsFunc(report.Changes, func(c apidiff.Change) bool {
+		return !c.Compatible && !driverChange.MatchString(c.Message)
+	})
 	mayBreak := semver.Compare(semver.MajorMinor(next), semver.MajorMinor(released)) > 0
 	if breaks && !mayBreak {
 		return fmt.Errorf("the API is incompatible with %s: undo the changes, or describe them in CHANGELOG.md "+

@@ -20,6 +20,18 @@ type Config struct {
 }
 `
 
+const sqlfenceSource = `package sqlfence
+
+type Driver[Tx any] interface {
+	Conn
+	Begin() Tx
+}
+
+type Conn interface{ Exec() }
+
+type Connector interface{ Open() }
+`
+
 func nestedGoMod(dir string) string {
 	return "module " + rootModule + "/" + dir + "\n\ngo 1.25.0\n\nrequire " + rootModule + " v0.0.0\n\nreplace " + rootModule + " => ../\n"
 }
@@ -32,6 +44,7 @@ func newRepository(t *testing.T) string {
 		"go.mod":                    "module " + rootModule + "\n\ngo 1.25.0\n",
 		"lib/lib.go":                librarySource,
 		"internal/hidden/hidden.go": "package hidden\n\nfunc Unused() {}\n",
+		"token/sqlfence/driver.go":  sqlfenceSource,
 		"adapter/go.mod":            nestedGoMod("adapter"),
 		"adapter/adapter.go":        "package adapter\n\nimport \"" + rootModule + "/lib\"\n\nvar Default lib.Config\n",
 		"bench/go.mod":              nestedGoMod("bench"),
@@ -151,6 +164,9 @@ func TestCheckAPI_OnlyMinorReleaseMayBreak(t *testing.T) {
 		{"lib/lib.go", "Name", "name", "0.2.1", "Config.Name: removed", true},
 		{"lib/lib.go", "Name", "name", "0.3.0", "Config.Name: removed", false},
 		{"adapter/adapter.go", "Default", "Renamed", "Unreleased", "Default: removed", true},
+		{"token/sqlfence/driver.go", "Exec", "Run", "0.2.1", "Conn.Exec", false},
+		{"token/sqlfence/driver.go", "Begin()", "Begin(int)", "0.2.1", "Begin: changed", false},
+		{"token/sqlfence/driver.go", "Open", "Dial", "0.2.1", "Connector.Open: removed", true},
 	} {
 		replaceInFile(t, filepath.Join(repo, test.file), test.before, test.after)
 		replaceInFile(t, filepath.Join(repo, "CHANGELOG.md"), "Unreleased", test.next)

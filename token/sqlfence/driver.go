@@ -7,6 +7,9 @@ import (
 
 // A Driver adapts a connection pool whose transactions have the type Tx. Only adapters such as
 // pgxfence need this type, [Conn] and [Transaction].
+//
+// These three interfaces, [NewWithDriver] and [FenceWithDriver] are exempt from Palisade's
+// compatibility promise. Any release may change them.
 type Driver[Tx any] interface {
 	// Conn runs statements outside any transaction.
 	Conn
