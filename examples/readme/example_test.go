@@ -12,19 +12,21 @@ import (
 // readmeSnippet is the snippet at the top of the README.
 func readmeSnippet(ctx context.Context, db *sql.DB) {
 	check(sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL)) // creates the tables for the fences
+	_, err := db.ExecContext(ctx, `CREATE TABLE IF NOT EXISTS entry (account text, cents int)`)
+	check(err)
 
 	c, err := member.Open(ctx, member.Config{Development: true}) // a cluster of one
 	check(err)
 	defer c.Close()
-	lease, err := c.Acquire(ctx, "report") // renewed until you release it
+	leases, err := c.AcquireAll(ctx, []string{"account/bob", "account/ada"}) // renewed until released
 	check(err)
-	defer lease.Release(ctx)
+	defer leases.Release(ctx)
 
-	tx, err := db.BeginTx(lease.Context(), nil)
+	tx, err := db.BeginTx(leases.Context(), nil)
 	check(err)
 	defer tx.Rollback()
-	check(sqlfence.Fence(ctx, tx, sqlfence.PostgreSQL, lease)) // rejects a stale holder
-	_, err = tx.ExecContext(ctx, `CREATE TABLE IF NOT EXISTS report AS SELECT now()`)
+	check(sqlfence.Fence(ctx, tx, sqlfence.PostgreSQL, leases)) // rejects a stale holder
+	_, err = tx.ExecContext(ctx, `INSERT INTO entry VALUES ('bob', -100), ('ada', 100)`)
 	check(err)
 	check(tx.Commit())
 }

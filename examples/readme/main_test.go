@@ -63,7 +63,11 @@ func TestReadme_SnippetWorksOnEmptyDatabase(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	readmeSnippet(t.Context(), db)
 	readmeSnippet(t.Context(), db) // a new cluster, whose token must pass the fence
-	require.NoError(t, db.QueryRow("SELECT * FROM report").Scan(new(time.Time)))
+	var cents, fences int
+	require.NoError(t, db.QueryRow("SELECT sum(cents) FROM entry WHERE account = 'ada'").Scan(&cents))
+	require.Equal(t, 200, cents)
+	require.NoError(t, db.QueryRow("SELECT count(*) FROM palisade_fence").Scan(&fences))
+	require.Equal(t, 2, fences)
 }
 
 func TestGettingStarted_WritesAndStops(t *testing.T) {
