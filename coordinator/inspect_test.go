@@ -2,8 +2,10 @@ package coordinator_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"iter"
+	"log/slog"
 	"slices"
 	"testing"
 	"time"
@@ -50,6 +52,40 @@ func TestLookupRequest(t *testing.T) {
 			require.NoError(t, c.WaitAvailable(ctx))
 			require.Equal(t, coordinator.RequestAbsent, lookup("id").State)
 		})
+	})
+}
+
+// acquireAndLookUp is the example of "When an acquire fails" in docs/locks.md.
+func acquireAndLookUp(ctx context.Context, c *coordinator.Coordinator, logger *slog.Logger) (*coordinator.Lease, error) {
+	const key, id = "order/4711", "payment-4711"
+	lease, err := c.Acquire(ctx, key, coordinator.WithRequestID(id), coordinator.WithWaitTimeout(time.Second))
+	var failure *coordinator.Error
+	if errors.As(err, &failure) && failure.Outcome == coordinator.OutcomeUnknown {
+		if info, err := c.LookupRequest(ctx, key, id); err == nil { // ctx must not be done
+			logger.Info("the acquire has failed", "state", info.State)
+		}
+	}
+	return lease, err
+}
+
+func TestLookupRequest_AfterUnknownOutcome(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3, oneGroup)
+		ctx := harness.Context(t)
+		var logs testutil.Buffer
+		logger := slog.New(slog.NewTextHandler(&logs, nil))
+		harness.Release(t, n.Acquire(t, "other")) // without a session, a client would not send the request
+
+		c.Isolate(n.ID())
+		_, err := acquireAndLookUp(ctx, n.Coordinator(), logger)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.Contains(t, logs.String(), "state=pending")
+
+		c.Heal()
+		require.NoError(t, c.WaitAvailable(ctx))
+		lease, err := acquireAndLookUp(ctx, n.Coordinator(), logger)
+		require.NoError(t, err, "the same ID can be used again")
+		harness.Release(t, lease)
 	})
 }
 
