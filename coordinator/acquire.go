@@ -35,7 +35,7 @@ import (
 //     are low on disk space, or they rejected this client's first connection.
 //   - [ErrPermissionDenied]: the client's policy does not allow the key or an option.
 //   - [ErrLeaseLost]: the max hold ended before Acquire could return the lease.
-//   - [ErrQueueFull], [ErrWouldDeadlock], [ErrModeMismatch], [ErrRevoked],
+//   - [ErrLimitExceeded], [ErrWouldDeadlock], [ErrModeMismatch], [ErrRevoked],
 //     [token.ErrExhausted] or [ErrClosed].
 //
 // If the deadline of ctx or the wait timeout passes while the request is queued, the error matches
@@ -64,7 +64,9 @@ func (c *Coordinator) Acquire(ctx context.Context, key string, opts ...AcquireOp
 // The response timeout does not include the setup that a first call needs: resolving names,
 // connecting, and opening a session. If the cluster is down, a new process therefore waits until
 // its first attempt to connect has failed, which takes one DNS lookup and up to about 5 seconds,
-// and then for the timeout. Use ctx to limit the whole call.
+// and then for the timeout. The timeout also starts again, up to three times, when the process
+// gains a connection, so a client's call without a quorum can take 6 seconds or more instead of 3.
+// Use ctx to limit the whole call.
 func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...AcquireOption) (*Lease, error) {
 	return newLease(c.acquire(ctx, "TryAcquire", []string{key}, true, opts))
 }

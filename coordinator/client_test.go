@@ -209,7 +209,7 @@ func TestClientLimits(t *testing.T) {
 	}
 	requireFull := func(t *testing.T, n *harness.Node, limit string) {
 		err := n.StartAcquire(t, "b").Err()
-		require.ErrorIs(t, err, coordinator.ErrQueueFull)
+		require.ErrorIs(t, err, coordinator.ErrLimitExceeded)
 		require.ErrorContains(t, err, limit)
 		require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
 	}

@@ -181,7 +181,7 @@ func (v *clusterView) call(ctx context.Context, fn func(context.Context) error) 
 	case errors.Is(err, ErrPermissionDenied):
 		return err
 	case errors.Is(err, protocol.ErrOverQuota):
-		return fmt.Errorf("%w: %v", ErrQueueFull, err)
+		return fmt.Errorf("%w: %v", ErrLimitExceeded, err)
 	case ctx.Err() == nil:
 		return v.c.unavailable(err)
 	case errors.Is(err, ctx.Err()) || errors.Is(err, context.Cause(ctx)):

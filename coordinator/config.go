@@ -75,13 +75,13 @@ type Limits struct {
 	MaxKeys int
 
 	// MaxWaiters is the queue length at which this process's requests for a key fail
-	// with ErrQueueFull. Waiters from all processes count. The default is 10,000.
+	// with ErrLimitExceeded. Waiters from all processes count. The default is 10,000.
 	//
 	// Whatever its value, a key has at most 131,072 holders and waiters together.
 	MaxWaiters int
 
 	// MaxRequests is the maximum number of held leases and waiting requests in this
-	// process. Further requests fail with ErrQueueFull. The default is 1,000,000.
+	// process. Further requests fail with ErrLimitExceeded. The default is 1,000,000.
 	//
 	// Whatever its value, a process has at most 65,536 in each group.
 	MaxRequests int

@@ -487,7 +487,7 @@ func TestWatch_Limit(t *testing.T) {
 			stop, err := watch()
 			require.NoError(t, err)
 			_, err = watch()
-			require.ErrorIs(t, err, ErrQueueFull)
+			require.ErrorIs(t, err, ErrLimitExceeded)
 			stop()
 		}
 	})

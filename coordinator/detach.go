@@ -93,7 +93,7 @@ func WithSecret(secret string) DetachOption {
 // that uses WithMaxHold cannot be detached.
 //
 // Detach blocks for two commits. In an outage it waits until ctx is done or the lease ends. The
-// error wraps the context's error, [ErrInvalid], [ErrPermissionDenied], [ErrQueueFull],
+// error wraps the context's error, [ErrInvalid], [ErrPermissionDenied], [ErrLimitExceeded],
 // [ErrUnavailable], [ErrClosed], [ErrLeaseLost] or [ErrReleased]. After an error, a lease that has
 // not ended is still held: call Detach again, or Release. If the outcome is [OutcomeUnknown] and
 // the lease is lost before that release commits, it may become a detached lock nevertheless. Detach

@@ -25,10 +25,11 @@ var (
 	// queued at its deadline returns an error that also matches context.DeadlineExceeded.
 	ErrLocked = errors.New("key is locked")
 
-	// ErrQueueFull means that Limits.MaxWaiters, Limits.MaxRequests, one of the
-	// members' ClientLimits or a limit of the client's policy was reached.
-	// It also means that the process already has 65,536 requests in the key's group.
-	ErrQueueFull error = catalog.ErrQueueFull
+	// ErrLimitExceeded means that the call would exceed the length of a queue, a rate or a quota.
+	// The message names the limit. It is Limits.MaxWaiters, Limits.MaxRequests, one of the members'
+	// ClientLimits, a limit of the client's policy, or a fixed limit of the process, such as 65,536
+	// requests in one group. Retry after a delay, or after releasing some leases.
+	ErrLimitExceeded error = catalog.ErrLimitExceeded
 
 	// ErrLeaseLost means that the lease ended before it was released. Another
 	// caller may now hold the key.
@@ -117,8 +118,8 @@ var (
 
 var (
 	errNoResponse = errors.New("timed out waiting for the cluster")
-	errNodeFull   = fmt.Errorf("%w: this process has reached a limit", ErrQueueFull)
-	errKeyFull    = fmt.Errorf("%w: the key has Limits.MaxWaiters waiters", ErrQueueFull)
+	errNodeFull   = fmt.Errorf("%w: this process has reached a limit", ErrLimitExceeded)
+	errKeyFull    = fmt.Errorf("%w: the key has Limits.MaxWaiters waiters", ErrLimitExceeded)
 	errNilFunc    = fmt.Errorf("%w: function is nil", ErrInvalid)
 )
 

@@ -30,7 +30,7 @@ func TestError_Format(t *testing.T) {
 	locked := &LockedError{[]Holder{{Key: "a", Request: Request{Process: Process{Node: 2}, Token: one, Since: since, Metadata: "a secret"}}, {Key: "b", Request: Request{Process: Process{Client: "worker", Instance: "pod-7"}, Token: one, Since: since}}}}
 	require.EqualError(t, locked, `key is locked: "a" is held by node 2 with token 7 since about 2026-11-29T12:00:00Z; "b" is held by client worker/pod-7 with token 7 since about 2026-11-29T12:00:00Z`)
 	require.ErrorIs(t, locked, ErrLocked)
-	require.NotErrorIs(t, locked, ErrQueueFull)
+	require.NotErrorIs(t, locked, ErrLimitExceeded)
 	require.ErrorContains(t, &LockedError{[]Holder{{Revoked: true}}}, "(revoked)")
 	require.EqualError(t, &LockedError{}, "key is locked: reserved by an earlier waiter")
 }
@@ -38,8 +38,8 @@ func TestError_Format(t *testing.T) {
 func TestRejectionError(t *testing.T) {
 	for reason, want := range map[statemachine.CommandRejectReason]error{
 		statemachine.RejectedLocked:      ErrLocked,
-		statemachine.RejectedSessionFull: ErrQueueFull,
-		statemachine.RejectedQueueFull:   ErrQueueFull,
+		statemachine.RejectedSessionFull: ErrLimitExceeded,
+		statemachine.RejectedQueueFull:   ErrLimitExceeded,
 		statemachine.RejectedExhausted:   token.ErrExhausted,
 		statemachine.RejectedInvalid:     ErrInvalid,
 		statemachine.RejectedVersion:     ErrInvalid,

@@ -192,7 +192,7 @@ const (
 	ResultLocked                           // ErrLocked, for a call that does not queue
 	ResultQueueFull                        // Limits.MaxWaiters was reached
 	ResultNodeFull                         // Limits.MaxRequests or a fixed limit of the process was reached
-	ResultOverQuota                        // any other ErrQueueFull: the members have refused the request because of a quota or policy
+	ResultOverQuota                        // any other ErrLimitExceeded: the members have refused the request because of a quota or policy
 	ResultTimeout                          // the deadline or wait timeout passed, and the cluster was not at fault
 	ResultCanceled                         // the context was canceled
 	ResultUnavailable                      // ErrUnavailable
@@ -216,7 +216,7 @@ func resultOf(err error) AcquireResult {
 		return ResultNodeFull
 	case errors.Is(err, errKeyFull):
 		return ResultQueueFull
-	case errors.Is(err, ErrQueueFull):
+	case errors.Is(err, ErrLimitExceeded):
 		return ResultOverQuota
 	case errors.Is(err, ErrClosed):
 		return ResultClosed

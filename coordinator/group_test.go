@@ -90,7 +90,7 @@ func TestGroup_FinishesRejectedRequestBeforeResponding(t *testing.T) {
 		synctest.Wait()
 		unfinished := cl.owner.unfinished
 
-		require.ErrorIs(t, (<-cl.result).err, ErrQueueFull)
+		require.ErrorIs(t, (<-cl.result).err, ErrLimitExceeded)
 		require.Zero(t, unfinished)
 		require.Equal(t, 1, cl.group.woken)
 	})

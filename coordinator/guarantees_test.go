@@ -450,11 +450,11 @@ func TestGuarantee_BoundedResources(t *testing.T) {
 			n.WaitQueueLen(t, "key", i+1)
 		}
 		_, err := node.Acquire(ctx, "key")
-		require.ErrorIs(t, err, coordinator.ErrQueueFull)
+		require.ErrorIs(t, err, coordinator.ErrLimitExceeded)
 		require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
 		other := n.Acquire(t, "other")
 		_, err = node.Acquire(ctx, "one too many")
-		require.ErrorIs(t, err, coordinator.ErrQueueFull)
+		require.ErrorIs(t, err, coordinator.ErrLimitExceeded)
 		require.ErrorContains(t, err, "MaxRequests is 4")
 
 		harness.Release(t, other)

@@ -265,10 +265,10 @@ func (c *Coordinator) Inspect(ctx context.Context, key string, opts ...ReadOptio
 // Watch, to decide whether this process may act.
 //
 // Unless the loop breaks, Watch ends by yielding one error. It wraps the context's error,
-// [ErrClosed], [ErrInvalid], or [ErrQueueFull] if the Coordinator already has 4,096 watches, or if
-// a client's tenant has its share of member.ClientLimits.MaxWatches. It wraps [ErrPermissionDenied]
-// if the client's policy does not allow it to read the key, or no longer does. It wraps
-// [ErrPeerRejected] if the seeds reject a client's first connection; see [Connect].
+// [ErrClosed], [ErrInvalid], or [ErrLimitExceeded] if the Coordinator already has 4,096 watches, or
+// if a client's tenant has its share of member.ClientLimits.MaxWatches. It wraps
+// [ErrPermissionDenied] if the client's policy does not allow it to read the key, or no longer
+// does. It wraps [ErrPeerRejected] if the seeds reject a client's first connection; see [Connect].
 func (c *Coordinator) Watch(ctx context.Context, key string) iter.Seq2[KeyInfo, error] {
 	return func(yield func(KeyInfo, error) bool) {
 		if err := checkQuery(ctx, "Watch", key, nil); err != nil {
@@ -283,7 +283,7 @@ func (c *Coordinator) Watch(ctx context.Context, key string) iter.Seq2[KeyInfo, 
 func (c *Coordinator) watch(ctx context.Context, key string, yield func(KeyInfo, error) bool) error {
 	defer c.watches.Add(-1)
 	if c.watches.Add(1) > protocol.MaxWatches {
-		return fmt.Errorf("%w: process has %d watches: stop some, or use List", ErrQueueFull, protocol.MaxWatches)
+		return fmt.Errorf("%w: process has %d watches: stop some, or use List", ErrLimitExceeded, protocol.MaxWatches)
 	}
 	var (
 		view   *clusterView // of last

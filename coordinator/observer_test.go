@@ -223,7 +223,7 @@ func TestObserver_MaxRequests(t *testing.T) {
 		_, n, rec := r.setupObserved(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Limits.MaxRequests = 1 }))
 		lease := n.Acquire(t, "key")
 		_, err := n.Coordinator().Acquire(harness.Context(t), "free")
-		require.ErrorIs(t, err, coordinator.ErrQueueFull)
+		require.ErrorIs(t, err, coordinator.ErrLimitExceeded)
 		e := waitState(t, rec, "free", coordinator.StateFailed)
 		require.Equal(t, coordinator.ResultNodeFull, e.Result)
 		harness.Release(t, lease)

@@ -366,7 +366,7 @@ var invalidMemberConfigs = []openCase{
 	invalidConfig("newline in Cluster", func(c *member.Config) { c.Cluster = "billing\n" }, "Cluster", `"billing\n"`),
 
 	invalidConfig("two members", func(c *member.Config) { c.Size = 2 }, "Size is 2"),
-	invalidConfig("too many members", func(c *member.Config) { c.Size = 65 }, "Size is 65"),
+	invalidConfig("too many members", func(c *member.Config) { c.Size = 64 }, "Size is 64: must be 1, or 3 to 63"),
 
 	invalidConfig("empty address", withSeeds(""), `Seeds[0]: address "": missing port in address`),
 	invalidConfig("no port", withSeeds("b.example"), `Seeds[0]: address "b.example": missing port in address`),

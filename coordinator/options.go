@@ -142,7 +142,7 @@ func WithLockDelay(d time.Duration) AcquireOption {
 // holder's keys sooner; a long TTL tolerates longer pauses and outages.
 //
 // A client can use 4,096 distinct TTLs at a time in each group. Further ones fail
-// with [ErrQueueFull], so round computed values.
+// with [ErrLimitExceeded], so round computed values.
 func WithTTL(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.ttl, o.hasTTL = d, true }
 }

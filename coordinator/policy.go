@@ -67,7 +67,7 @@ func (cl *call) policyError(reason statemachine.CommandRejectReason, d statemach
 	switch reason {
 	case statemachine.RejectedDenied:
 		if d.Right == statemachine.RightRate { // not ErrPermissionDenied, which callers take as final
-			return fmt.Errorf("%w: %s", ErrQueueFull, policy.Explain(c.process.Client, d, cl.claims))
+			return fmt.Errorf("%w: %s", ErrLimitExceeded, policy.Explain(c.process.Client, d, cl.claims))
 		}
 		if d.Right == statemachine.RightMemberTTL {
 			return fmt.Errorf("%w: TTL and lock-delay together must be at most %v (Config.MaxTTL of the member that got the request)", ErrInvalid, time.Duration(d.Limit))
@@ -76,7 +76,7 @@ func (cl *call) policyError(reason statemachine.CommandRejectReason, d statemach
 	case statemachine.RejectedQueueFull:
 		if p := cl.group.view.router.Policy(); p.LimitsQueue(uint64(c.cfg.Limits.MaxWaiters)) {
 			d = statemachine.Denial{Right: statemachine.RightQueue, Limit: int64(p.MaxWaiters)}
-			return fmt.Errorf("%w: %s", ErrQueueFull, policy.Explain(c.process.Client, d, cl.claims))
+			return fmt.Errorf("%w: %s", ErrLimitExceeded, policy.Explain(c.process.Client, d, cl.claims))
 		}
 	}
 	return nil

@@ -44,8 +44,8 @@ func quotaError(q *statemachine.QuotaExceeded) error {
 	case othersUseMost:
 		cause = fmt.Sprintf("other %s use most of the group's %d %s", others, q.Limit, unit)
 	default:
-		return fmt.Errorf("%w: %s: %s, or raise the members' %s", ErrQueueFull, use, remedy, setting)
+		return fmt.Errorf("%w: %s: %s, or raise the members' %s", ErrLimitExceeded, use, remedy, setting)
 	}
 	return fmt.Errorf("%w: %s, which leaves a quota of %d for %v: ask an administrator to check `palisadectl client list`, or to raise the members' %s",
-		ErrQueueFull, cause, q.Quota, tenant, setting)
+		ErrLimitExceeded, cause, q.Quota, tenant, setting)
 }

@@ -37,7 +37,7 @@ func TestQuotaError(t *testing.T) {
 		},
 	} {
 		err := quotaError(q)
-		require.ErrorIs(t, err, ErrQueueFull)
-		require.EqualError(t, err, "queue full: "+want)
+		require.ErrorIs(t, err, ErrLimitExceeded)
+		require.EqualError(t, err, "limit exceeded: "+want)
 	}
 }

@@ -118,7 +118,7 @@ func (r *memoryRun) holdUntilRefused(ctx context.Context, tenant, refusals int) 
 			if r.requests.Add(1) <= statemachine.MaxListedHolders {
 				key = sharedKey
 			}
-			if err := r.hold(ctx, tenant, key); errors.Is(err, coordinator.ErrQueueFull) {
+			if err := r.hold(ctx, tenant, key); errors.Is(err, coordinator.ErrLimitExceeded) {
 				left--
 			} else {
 				errs[i] = err

@@ -35,7 +35,7 @@ type Usage struct {
 
 	// SessionShare and ByteShare are the used parts of the quotas of Sessions and Bytes, from 0
 	// to 1. Each group has its own quotas, and these are the highest values of any group. Near 1,
-	// requests fail with [coordinator.ErrQueueFull]. SessionShare is 0 for a member.
+	// requests fail with [coordinator.ErrLimitExceeded]. SessionShare is 0 for a member.
 	SessionShare float64
 	ByteShare    float64
 

@@ -135,7 +135,7 @@ const (
 //     error. Shutdown waits for lead to return.
 //   - If lead panics, the term ends, any lock-delay applies, and the panic continues.
 //
-// Run retries a campaign that fails with ErrUnavailable, ErrQueueFull,
+// Run retries a campaign that fails with ErrUnavailable, ErrLimitExceeded,
 // ErrLeaseLost or ErrRevoked, after a backoff of up to 5 seconds. The Coordinator's observers
 // receive these failures. Run returns all other errors of [Election.Campaign].
 func (e *Election) Run(ctx context.Context, value string, lead func(context.Context, *coordinator.Lease) error) error {
@@ -203,7 +203,7 @@ func (e *Election) Run(ctx context.Context, value string, lead func(context.Cont
 }
 
 func isTemporary(err error) bool {
-	return errors.Is(err, coordinator.ErrUnavailable) || errors.Is(err, coordinator.ErrQueueFull) ||
+	return errors.Is(err, coordinator.ErrUnavailable) || errors.Is(err, coordinator.ErrLimitExceeded) ||
 		errors.Is(err, coordinator.ErrLeaseLost) || errors.Is(err, coordinator.ErrRevoked)
 }
 

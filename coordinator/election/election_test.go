@@ -239,7 +239,7 @@ func TestRun_CampaignsAgain(t *testing.T) {
 		blocker, err := f.admin.Acquire(f.ctx, "other")
 		require.NoError(t, err)
 		a := f.run(newElection(f.admin), "a")
-		synctest.Wait() // the first campaign has failed with ErrQueueFull
+		synctest.Wait() // the first campaign has failed with ErrLimitExceeded
 		require.NoError(t, blocker.Release(f.ctx))
 		first := receive(f, a.terms)
 

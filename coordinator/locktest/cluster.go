@@ -49,7 +49,7 @@ type Cluster struct {
 	nodes []*Node // members and clients, indexed by ID-1
 }
 
-// New starts a cluster of 1, or 3 to 64, members in temporary directories. It blocks until
+// New starts a cluster of 1, or 3 to 63, members in temporary directories. It blocks until
 // every member is available, votes and has caught up, and fails the test if that takes more
 // than two minutes. Call it in a [testing/synctest] bubble to run the cluster in virtual time.
 //

@@ -63,7 +63,7 @@ func TestNew(t *testing.T) {
 	}
 	runInBubble(t, "invalid size", func(t *testing.T) {
 		for _, nodes := range []int{-1, 0, 2, 65} {
-			require.Contains(t, runWithFakeT(t, func(t testing.TB) { locktest.New(t, nodes) }).text(), "1, or 3 to 64, nodes")
+			require.Contains(t, runWithFakeT(t, func(t testing.TB) { locktest.New(t, nodes) }).text(), "1, or 3 to 63, nodes")
 		}
 	})
 	runInBubble(t, "nil option", func(t *testing.T) {

@@ -291,7 +291,7 @@ func (o *observer) reportSuppressed(at time.Time) {
 
 // sentinels are errors whose text never contains a key.
 var sentinels = []error{
-	coordinator.ErrUnavailable, coordinator.ErrQueueFull, coordinator.ErrLocked, coordinator.ErrLeaseLost, coordinator.ErrClosed,
+	coordinator.ErrUnavailable, coordinator.ErrLimitExceeded, coordinator.ErrLocked, coordinator.ErrLeaseLost, coordinator.ErrClosed,
 	coordinator.ErrRevoked, coordinator.ErrWouldDeadlock, coordinator.ErrModeMismatch, coordinator.ErrInvalid, coordinator.ErrPermissionDenied,
 	token.ErrStale, context.DeadlineExceeded, context.Canceled,
 }

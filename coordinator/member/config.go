@@ -120,7 +120,7 @@ type Config struct {
 	// is 30 seconds, or that minimum if it is longer.
 	ReplaceAfter time.Duration
 
-	// Size is the number of members with which a new cluster starts: 1, or 3 to 64. The default
+	// Size is the number of members with which a new cluster starts: 1, or 3 to 63. The default
 	// is 3. A size above 1 must be a multiple of Replicas. If Replicas is 0, a size above 7 must be
 	// a multiple of 7. Later, admin.Resize changes it, and only a recovery returns it to 1.
 	Size int
@@ -240,7 +240,7 @@ type ClientLimits struct {
 
 	// MaxSessions limits the number of clients that hold or wait for locks in one group. Clients
 	// of one tenant can together use at most half of the capacity that other tenants are not
-	// using. Requests from further clients fail with ErrQueueFull. The default is 8,192, which
+	// using. Requests from further clients fail with ErrLimitExceeded. The default is 8,192, which
 	// allows 4,096 clients of one tenant.
 	//
 	// If ordinary clients use all of MaxSessions or MaxBytes, admins can use another sixteenth.
@@ -250,7 +250,7 @@ type ClientLimits struct {
 	// holds and lock-delays that outlast their leases. It is divided equally among the groups, so
 	// keys with one hash tag can use only their group's part. Clients of one tenant can
 	// together use at most half of the capacity that other tenants are not using. Further requests
-	// fail with ErrQueueFull.
+	// fail with ErrLimitExceeded.
 	//
 	// The minimum holds, lock-delays and detached locks that members leave have a separate limit of
 	// the same size, which members share by the same rule.
@@ -261,7 +261,7 @@ type ClientLimits struct {
 
 	// MaxWatches limits the watches of clients on this member. Each takes about 10 KiB. Clients
 	// of one tenant can together use at most half of the capacity that other tenants are not
-	// using, and a sixteenth always remains for admins. A further Watch ends with ErrQueueFull.
+	// using, and a sixteenth always remains for admins. A further Watch ends with ErrLimitExceeded.
 	// The default is 8,192, which allows 4,096 watches of one tenant.
 	MaxWatches int
 }

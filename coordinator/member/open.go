@@ -3,7 +3,7 @@
 // [coordinator.Connect]. A service should use [Run], which also stops the member gracefully.
 //
 // While you develop, set only Config.Development. In production, set Config.Seeds to form a cluster
-// of 3 to 64 members.
+// of 3 to 63 members.
 //
 // Import this package only where the member is started, usually in package main. It links
 // Dragonboat and Pebble, which code that imports only package coordinator does not.

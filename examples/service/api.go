@@ -76,15 +76,15 @@ func statusOf(err error) int {
 	case errors.Is(err, errDeclined):
 		return http.StatusUnprocessableEntity
 	case errors.Is(err, context.DeadlineExceeded), // an account stayed locked, or the database is slow
-		errors.Is(err, context.Canceled),           // the caller has left
-		errors.Is(err, coordinator.ErrQueueFull),   // too many requests are waiting
-		errors.Is(err, coordinator.ErrUnavailable), // for example, the cluster has no quorum
-		errors.Is(err, coordinator.ErrClosed),      // this process is stopping
-		errors.Is(err, coordinator.ErrRevoked),     // an operator ended the wait or the lease
-		errors.Is(err, coordinator.ErrLeaseLost),   // possibly after the commit
-		errors.Is(err, token.ErrStale),             // a later holder has written
-		errors.Is(err, token.ErrUnknownOutcome),    // the database did not confirm the commit
-		errors.Is(err, sqlfence.ErrContended):      // the transaction kept conflicting
+		errors.Is(err, context.Canceled),             // the caller has left
+		errors.Is(err, coordinator.ErrLimitExceeded), // a queue, rate or quota is at its limit
+		errors.Is(err, coordinator.ErrUnavailable),   // for example, the cluster has no quorum
+		errors.Is(err, coordinator.ErrClosed),        // this process is stopping
+		errors.Is(err, coordinator.ErrRevoked),       // an operator ended the wait or the lease
+		errors.Is(err, coordinator.ErrLeaseLost),     // possibly after the commit
+		errors.Is(err, token.ErrStale),               // a later holder has written
+		errors.Is(err, token.ErrUnknownOutcome),      // the database did not confirm the commit
+		errors.Is(err, sqlfence.ErrContended):        // the transaction kept conflicting
 		return http.StatusServiceUnavailable
 	default: // a failure of the database, a wrong configuration or a bug
 		return http.StatusInternalServerError

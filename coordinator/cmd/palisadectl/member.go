@@ -34,7 +34,7 @@ func (c *cli) memberCommand() *cobra.Command {
 	}, c.changeCommand(&cobra.Command{
 		Use:   "resize N",
 		Short: "Set the number of members",
-		Long: `Set the number of members to N, from 3 to 64. N must be a multiple of Replicas; by
+		Long: `Set the number of members to N, from 3 to 63. N must be a multiple of Replicas; by
 default it can be 3 to 7, or a multiple of 7. Spares become members, or surplus
 members become spares. If there are too few spares, the change waits for more
 processes. Stop surplus processes only after it has finished.

@@ -39,7 +39,7 @@ func TestMember_SparesAndNames(t *testing.T) {
 	start("a", "b", "c")
 	awaitOutput(t, "status", 0, `Size: +3\n`, `\na +\S+ +active `, `\n1 +[abc] +[abc],[abc],[abc] `)
 	awaitOutput(t, "version", 0, `\na +\S+ +`+versionPattern)
-	expect(t, "member resize 2", exitUsage, "3 to 64")
+	expect(t, "member resize 2", exitUsage, "3 to 63")
 	expect(t, "member resize 8", exitUsage, "set it to 7 or 14")
 
 	start("d")

@@ -89,7 +89,7 @@ func New(ctx context.Context, c *coordinator.Coordinator, key, identity string, 
 	switch {
 	case err == nil:
 		_ = lease.Release(ctx) // an unconfirmed release continues in the background
-	case errors.Is(err, coordinator.ErrLocked), errors.Is(err, coordinator.ErrUnavailable), errors.Is(err, coordinator.ErrQueueFull):
+	case errors.Is(err, coordinator.ErrLocked), errors.Is(err, coordinator.ErrUnavailable), errors.Is(err, coordinator.ErrLimitExceeded):
 	default:
 		return nil, err
 	}

@@ -90,8 +90,8 @@ import (
 
 // Limits on the size of a cluster.
 const (
-	MaxMembers  = 64
-	MaxReplicas = 7 // per group
+	MaxMembers  = 63 // a multiple of MaxReplicas; see CheckMultiple
+	MaxReplicas = 7  // per group
 	MaxNodeID   = math.MaxUint32
 
 	// MaxGroups bounds the CPU time of heartbeats and membership changes. Suppose that a member

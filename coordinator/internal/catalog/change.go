@@ -44,7 +44,7 @@ const (
 	ErrNotMember        Reason = "not a member"
 	ErrNotFound         Reason = "not found"
 	ErrPermissionDenied Reason = "permission denied"
-	ErrQueueFull        Reason = "queue full"
+	ErrLimitExceeded    Reason = "limit exceeded"
 )
 
 // Error explains why a change was refused.

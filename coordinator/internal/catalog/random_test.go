@@ -270,13 +270,10 @@ func (c *cluster) checkSpread() {
 	}
 }
 
-// largestSize is the largest valid size with MaxReplicas.
-const largestSize = MaxMembers - MaxMembers%MaxReplicas
-
 func TestPlan_GrowAndShrink(t *testing.T) {
 	for _, size := range []struct{ from, to, groups, replicas int }{
 		{1, 5, 4, 0}, {3, 6, 12, 3}, {3, 12, 12, 3}, {6, 12, 12, 3}, {5, 20, 9, 5}, {9, 30, 31, 3}, {7, 14, 4, 0},
-		{testutil.ByTier(56, 56, 7), largestSize, MaxGroups, MaxReplicas},
+		{testutil.ByTier(56, 56, 7), MaxMembers, MaxGroups, MaxReplicas},
 	} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			c := newCluster(t, 1, size.from, size.groups, size.replicas)
@@ -299,7 +296,7 @@ func TestPlan_GrowAndShrink(t *testing.T) {
 }
 
 func TestCatalog_Limits(t *testing.T) {
-	c := newCluster(t, 1, largestSize, MaxGroups, MaxReplicas)
+	c := newCluster(t, 1, MaxMembers, MaxGroups, MaxReplicas)
 	require.ErrorIs(t, c.change(Change{Op: OpResize, Size: MaxMembers + 1}), ErrInvalid)
 
 	// Every field has its longest value, and every replica is being replaced three times over.
@@ -313,7 +310,7 @@ func TestCatalog_Limits(t *testing.T) {
 }
 
 func BenchmarkLargestCluster(b *testing.B) {
-	c := newCluster(b, 1, largestSize, MaxGroups, MaxReplicas)
+	c := newCluster(b, 1, MaxMembers, MaxGroups, MaxReplicas)
 	c.balanceLeaders()
 	reports := c.reports()
 	for name, run := range map[string]func(){

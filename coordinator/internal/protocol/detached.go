@@ -96,7 +96,7 @@ func (c DetachedChange) Refused(refusal statemachine.Refusal) error {
 	case statemachine.RefusedDigest:
 		return catalog.ErrPermissionDenied.Errorf("the lock with token %v has another secret: use the handle that Detach returned for it", c.Token)
 	case statemachine.RefusedQuota:
-		return catalog.ErrQueueFull.Errorf("a detached lock would exceed the quota of this process: release some locks, or raise ClientLimits.MaxBytes")
+		return catalog.ErrLimitExceeded.Errorf("a detached lock would exceed the quota of this process: release some locks, or raise ClientLimits.MaxBytes")
 	}
 	return catalog.ErrInvalid.Errorf("the lease with token %v cannot be detached", c.Token)
 }

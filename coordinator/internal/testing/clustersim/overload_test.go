@@ -192,7 +192,7 @@ func (r *run) startBurst(n *node, calls int, timeout time.Duration) <-chan error
 			if err == nil {
 				err = lease.Release(r.ctx)
 			}
-			if !errors.Is(err, coordinator.ErrQueueFull) { // the burst may exceed clientBytes
+			if !errors.Is(err, coordinator.ErrLimitExceeded) { // the burst may exceed clientBytes
 				errs[i] = err
 			}
 		})

@@ -152,7 +152,7 @@ func (w *Worker) expectedError(ctx context.Context, r request, err error) bool {
 		return r.nested
 	case errors.Is(err, coordinator.ErrDiskSpace):
 		return e.Outcome != coordinator.OutcomeApplied
-	case errors.Is(err, coordinator.ErrQueueFull) && w.Overloading.Load():
+	case errors.Is(err, coordinator.ErrLimitExceeded) && w.Overloading.Load():
 		return e.Outcome != coordinator.OutcomeApplied && strings.Contains(err.Error(), "ClientLimits.MaxBytes")
 	case w.isExpectedRejection(err):
 		return e.Outcome != coordinator.OutcomeApplied

@@ -42,7 +42,7 @@ func TestFlood_Watches(t *testing.T) {
 			require.NoError(t, watch(noisy, fmt.Sprint(i)))
 		}
 		err := watch(noisy, "more")
-		require.ErrorIs(t, err, coordinator.ErrQueueFull)
+		require.ErrorIs(t, err, coordinator.ErrLimitExceeded)
 		require.ErrorContains(t, err, `4 for client "noisy"`)
 		require.ErrorContains(t, err, "ClientLimits.MaxWatches")
 		require.NoError(t, watch(c.AddClientAs("quiet"), "more"))

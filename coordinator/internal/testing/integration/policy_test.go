@@ -157,7 +157,7 @@ func TestPolicy_Limits(t *testing.T) {
 		require.ErrorContains(t, err, "a queue length of at most 1")
 		require.NotErrorIs(t, err, coordinator.ErrPermissionDenied, "callers take that as final")
 		require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
-		require.ErrorIs(t, err, coordinator.ErrQueueFull)
+		require.ErrorIs(t, err, coordinator.ErrLimitExceeded)
 		c.AddClientAs("other").StartAcquire(t, "a")
 		client.WaitQueueLen(t, "a", 2)
 	})
@@ -203,7 +203,7 @@ func TestPolicy_DeadlockThroughHiddenKey(t *testing.T) {
 	})
 }
 
-// ErrQueueFull also stands for quotas, so its text must say that a key's queue is meant.
+// ErrLimitExceeded also stands for quotas, so its text must say that a key's queue is meant.
 func TestFullQueue_SaysWhatToDo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 1, harness.Layout(1, 0))
@@ -213,7 +213,7 @@ func TestFullQueue_SaysWhatToDo(t *testing.T) {
 		faulty.WaitQueueLen(t, "key", 1)
 		other := c.AddClientAs("other", func(cfg *coordinator.ClientConfig) { cfg.Limits.MaxWaiters = 1 })
 		_, err := other.Coordinator().Acquire(harness.Context(t), "key")
-		require.ErrorIs(t, err, coordinator.ErrQueueFull)
+		require.ErrorIs(t, err, coordinator.ErrLimitExceeded)
 		require.ErrorContains(t, err, "Limits.MaxWaiters")
 	})
 }
@@ -226,7 +226,7 @@ func TestPolicy_RateCostsNoLease(t *testing.T) {
 		released := client.Acquire(t, "released")
 
 		_, err := client.Coordinator().Acquire(t.Context(), "third")
-		require.ErrorIs(t, err, coordinator.ErrQueueFull)
+		require.ErrorIs(t, err, coordinator.ErrLimitExceeded)
 		require.NotErrorIs(t, err, coordinator.ErrPermissionDenied)
 		require.ErrorContains(t, err, "at most 2 acquires a second")
 		harness.Release(t, released)

@@ -59,7 +59,7 @@ func TestQuota_OnlyTheFaultyNameIsRefused(t *testing.T) {
 		}
 		n, err := lockInTurn(c, "faulty", leaveLease)
 		require.Equal(t, 4, n)
-		require.ErrorIs(t, err, coordinator.ErrQueueFull)
+		require.ErrorIs(t, err, coordinator.ErrLimitExceeded)
 		require.ErrorContains(t, err, "client faulty uses 4 of its quota of 4 sessions")
 		require.NoError(t, leaveLease(c.AddClientAs("app").Coordinator(), "app"))
 
@@ -108,7 +108,7 @@ func TestQuota_OnlyTheFaultyNameIsRefused(t *testing.T) {
 			n.Restart()
 		}
 		require.NoError(t, c.Node(1).WaitAvailable(harness.Context(t)))
-		require.ErrorIs(t, leaveHold(c.AddClientAs("faulty").Coordinator(), "faulty/9"), coordinator.ErrQueueFull)
+		require.ErrorIs(t, leaveHold(c.AddClientAs("faulty").Coordinator(), "faulty/9"), coordinator.ErrLimitExceeded)
 		require.NoError(t, leaveHold(c.AddClientAs("app").Coordinator(), "app"))
 		require.Equal(t, 4, usageOf(t, first.Coordinator(), "faulty").Delays)
 	})
