@@ -136,8 +136,10 @@ type MemberStatus struct {
 // checked every 10 seconds, and more often while they are unreachable.
 //
 // A client dials only the members that it needs; for the others, Reachable is
-// false and Err is nil. Seeds are listed with NodeID 0: those that failed before the process
-// found its cluster and, on a client, those that belong to another cluster.
+// false and Err is nil. It reports an error for about a minute after the attempt.
+//
+// Seeds are listed with NodeID 0: those that failed before the process found its cluster and, on a
+// client, those that belong to another cluster or report an outage.
 type PeerStatus struct {
 	NodeID    NodeID
 	Name      string // member.Config.Name; empty if unknown

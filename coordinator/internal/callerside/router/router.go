@@ -129,11 +129,17 @@ type Router struct {
 
 	mu        sync.Mutex
 	members   map[statemachine.NodeID]*member // all but this process
-	seeds     map[string]error                // the addresses that failed in the last dialSeeds
+	seeds     map[string]failure              // the addresses that failed in the last dialSeeds
 	rejected  error                           // ErrRejected or nil, according to that call
 	foundDown bool                            // see FoundDown
 	roundTrip time.Duration                   // of the latest connection
 	changed   wait.Signal                     // broadcast when the members change, one falls silent, or a dial or dialSeeds ends
+}
+
+// failure is the error of a dial or connection, and when it occurred.
+type failure struct {
+	err      error
+	failedAt time.Time
 }
 
 // member is the connection state of another process. It is guarded by Router.mu.
@@ -141,7 +147,7 @@ type member struct {
 	address  string
 	resolved string       // the address whose host has been looked up, or is being looked up
 	conn     *remote.Conn // nil if not connected
-	err      error        // why the last dial or connection failed
+	failure               // of the last dial or connection
 	dialing  bool
 	dialAt   time.Time // earliest time for the next dial
 	backoff  wait.Backoff
@@ -167,6 +173,9 @@ const (
 	// limit depends on the tenant in the client's certificate, so each refusal costs a whole TLS
 	// handshake.
 	fullMemory = 5 * time.Minute
+	// errorLifetime is how long Peers reports an error. It exceeds maxOverloadDelay plus the duration
+	// of a handshake, so a failure that lasts is reported without gaps.
+	errorLifetime = time.Minute
 	// retriesPerElection sets the pause between the attempts of a read or check.
 	retriesPerElection = 10
 	// unreachableLogDelay keeps a normal restart of a member from causing a warning.
@@ -184,7 +193,7 @@ func New(cfg Config) *Router {
 		rolledBack: make(chan struct{}, 1),
 		connected:  make(chan struct{}),
 		members:    map[statemachine.NodeID]*member{},
-		seeds:      map[string]error{},
+		seeds:      map[string]failure{},
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	return r
@@ -467,20 +476,34 @@ func (r *Router) hasConnLocked(id statemachine.NodeID) bool {
 
 // Peers returns the state of the connections to the members, sorted by ID, followed by
 // the seed addresses that failed. After the first connection, it lists only seeds that
-// belong to another cluster.
+// belong to another cluster or explain an outage. It omits old errors; see currentErrLocked.
 func (r *Router) Peers() (peers []protocol.Peer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, id := range slices.Sorted(maps.Keys(r.members)) {
 		m := r.members[id]
-		peers = append(peers, protocol.Peer{Node: id, Name: r.latest.Load().Names[id], Address: m.address, Reachable: m.conn != nil, Err: m.err})
+		peers = append(peers, protocol.Peer{Node: id, Name: r.latest.Load().Names[id], Address: m.address, Reachable: m.conn != nil, Err: r.currentErrLocked(m.failure)})
 	}
 	for _, address := range slices.Sorted(maps.Keys(r.seeds)) {
-		if err := r.seeds[address]; r.reportsSeed(err) {
+		if err := r.currentErrLocked(r.seeds[address]); r.reportsSeed(err) {
 			peers = append(peers, protocol.Peer{Address: address, Err: err})
 		}
 	}
 	return peers
+}
+
+// currentErrLocked returns the error of f, or nil if it is too old to describe the peer.
+//
+// During an outage, a client keeps dialing all members and seeds, and each refuses it with a
+// diagnosis. Then one member returns, and the client stops dialing the others. If it kept reporting
+// their errors, a timeout ten minutes later would be blamed on that outage. Until its first
+// connection a client never stops dialing, so all errors are current.
+func (r *Router) currentErrLocked(f failure) error {
+	lifetime := errorLifetime + r.cluster.ElectionTimeout // dials can be an election timeout apart
+	if r.Connected() && time.Since(f.failedAt) > lifetime {
+		return nil
+	}
+	return f.err
 }
 
 // FoundDown reports whether the last attempt to make a first connection has shown that the cluster
@@ -575,7 +598,7 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 		m.backoff.Reset()
 	} else if m.conn == nil {
 		r.logFailure(address, m.err, err, m.recordFailedDial(start))
-		m.err = err
+		m.failure = failure{err, time.Now()}
 	}
 	m.dialing = false
 	m.backoff.Limit = r.cluster.ElectionTimeout
@@ -719,7 +742,7 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 			return
 		}
 		m.conn = nil
-		m.err = conn.Err()
+		m.failure = failure{conn.Err(), time.Now()}
 		if r.members[conn.Node] == m {
 			r.logFailure(m.address, nil, m.err, false)
 		}
@@ -763,8 +786,10 @@ func (r *Router) discover() {
 func (r *Router) seedDelay(usual time.Duration, overloaded *wait.Backoff) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.Connected() && slices.ContainsFunc(slices.Collect(maps.Values(r.seeds)), isOverload) {
-		return overloaded.Next()
+	for _, f := range r.seeds {
+		if !r.Connected() && isOverload(f.err) {
+			return overloaded.Next()
+		}
 	}
 	return usual
 }
@@ -806,7 +831,7 @@ func (r *Router) dialSeeds(done func() bool) {
 	ctx, cancel := context.WithCancel(r.ctx)
 	defer cancel()
 	var denial *catalog.Error
-	failed := map[string]error{}
+	failed := map[string]failure{}
 	record := func(address string, err error) {
 		if done() {
 			cancel()
@@ -815,9 +840,9 @@ func (r *Router) dialSeeds(done func() bool) {
 		defer r.mu.Unlock()
 		errors.As(err, &denial)
 		if r.reportsSeed(err) {
-			r.logFailure(address, r.seeds[address], err, false) // the Coordinator warns of a long wait
-			failed[address] = err
-			r.seeds[address] = err
+			r.logFailure(address, r.seeds[address].err, err, false) // the Coordinator warns of a long wait
+			failed[address] = failure{err, time.Now()}
+			r.seeds[address] = failed[address]
 		}
 	}
 	staggered(ctx, r.cfg.Seeds, func(seed string) {
@@ -843,7 +868,8 @@ func (r *Router) dialSeeds(done func() bool) {
 	rejections := 0
 	unavailable := 0
 	mayBeAtFault := false
-	for _, err := range failed {
+	for _, f := range failed {
+		err := f.err
 		if errors.Is(err, netstream.ErrRejected) {
 			rejections++
 		}

@@ -307,6 +307,42 @@ func TestRouter_WarnsOnlyOfLastingFailures(t *testing.T) {
 	})
 }
 
+func TestRouter_ReportsOnlyCurrentErrors(t *testing.T) {
+	run(t, func(f *fixture) {
+		failures := func() (n int) {
+			for _, p := range f.router.Peers() {
+				if p.Err != nil {
+					n++
+				}
+			}
+			return n
+		}
+		f.start("all:1")
+		f.serving()
+
+		f.kill(1, 2, 3)
+		for id, host := range f.Hosts {
+			f.listeners[id] = host.Listen(f, f.network, func(r *netstream.Request) {
+				relay.Refuse(r, protocol.OutageError{Problem: "data is lost"})
+			})
+		}
+		sleep(2 * time.Minute)
+		for range 90 {
+			sleep(time.Second)
+			equal(f, "errors of members and seeds during the outage", failures(), 6)
+		}
+
+		// The client needs only one member, and stops dialing the others.
+		f.restart(1)
+		sleep(10 * election)
+		f.restart(2, 3)
+		sleep(2 * time.Minute)
+		equal(f, "member", f.serving(), 1)
+		equal(f, "errors after the outage", failures(), 0)
+		equal(f, "peers", len(f.router.Peers()), 3)
+	})
+}
+
 func TestRouter_RejectedIfHalfTheSeedsReject(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.self.Cluster = "other"
