@@ -269,7 +269,7 @@ func (a adminCalls) PolicyMaxTTL() time.Duration {
 // UnavailableGroups implements bridge.Admin.
 func (a adminCalls) UnavailableGroups() (groups []int) {
 	for _, g := range a.c.view().knownGroups() {
-		if g.route.Active() && !g.route.Status().Available {
+		if g.route.Status().TimedOut {
 			groups = append(groups, int(g.id))
 		}
 	}

@@ -209,6 +209,7 @@ func (d *Dashboard) serveSearch(w http.ResponseWriter, r *http.Request, query ur
 			serveUnavailable(w, err)
 			return
 		}
+		h.Keys.markLeaderless(leaderlessGroups(a.node))
 	}
 	if asJSON {
 		writeJSON(w, http.StatusOK, h)

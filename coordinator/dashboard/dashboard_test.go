@@ -10,6 +10,8 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -253,6 +255,13 @@ func TestKeyRow_State(t *testing.T) {
 		require.Equal(t, row.Held, row.Explanation == "", i)
 		require.Equal(t, tt.permits, row.PermitsUsed, i)
 	}
+}
+
+func TestKeyRow_UnconfirmedAfterTTL(t *testing.T) {
+	row := New(Options{}).key(coordinator.KeyInfo{Holder: &coordinator.Holder{}, TTL: time.Second}, noon)
+	require.Equal(t, "unconfirmed", row.State)
+	require.Equal(t, "unconfirmed", row.LeaseState)
+	require.False(t, row.Held)
 }
 
 func TestDashboard_ModesAndStates(t *testing.T) {
@@ -546,6 +555,67 @@ func TestDashboard_NoQuorum(t *testing.T) {
 		require.Contains(t, html, "<h2>The cluster is unavailable</h2>")
 		require.Contains(t, html, ">unknown</strong>")
 		require.Contains(t, section(html, "leases"), staleWarning)
+	})
+}
+
+func TestDashboard_UnconfirmedWithoutQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{})
+		client := s.AddClient()
+		require.NoError(t, client.WaitAvailable(testContext(t)))
+		dashboards := map[string]*Dashboard{"member": s.dashboard, "client": dashboardOf(client.Coordinator())}
+		s.hold(2, nil, "k1")
+		s.enqueue(1, 1, "k1")
+		delayed := s.hold(2, []coordinator.AcquireOption{coordinator.WithMinHold(time.Hour)}, "k2")
+		require.NoError(t, delayed.Release(testContext(t)))
+		statePattern := regexp.MustCompile(`(?:data-is=|state": ?)"(held|minimum hold|unconfirmed)"`)
+		wantStates := func(want ...string) {
+			t.Helper()
+			for name, d := range dashboards {
+				var states []string
+				for _, path := range []string{"", "json", "find?prefix=k", "key?key=k1", "json/key?key=k1", "key?key=k2"} {
+					status, _, body := get(d, path)
+					require.Equal(t, http.StatusOK, status, body)
+					states = append(states, matches(statePattern, body)...)
+				}
+				slices.Sort(states)
+				require.Equal(t, want, slices.Compact(states), name)
+			}
+		}
+		wantStates("held", "minimum hold")
+
+		// The age of a scan neither flags a lease nor hides an outage.
+		s.dashboard.scanCache.expires = time.Now().Add(time.Hour)
+		time.Sleep(2 * coordinator.DefaultTTL)
+		wantStates("held", "minimum hold")
+
+		s.Node(2).Kill()
+		s.Node(3).Kill()
+		time.Sleep(2 * coordinator.DefaultTTL)
+		wantStates("unconfirmed")
+
+		s.Node(3).Restart()
+		time.Sleep(3 * coordinator.DefaultTTL)
+		wantStates("held", "minimum hold") // the waiter has the key now
+	})
+}
+
+// If no member has every group, a client's first scan is also its first use of some groups.
+func TestDashboard_HeldInUnusedGroups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 6, Options{}, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Replicas = 3 }))
+		keys := strings.Split("abcdefghijklmnop", "")
+		s.hold(2, nil, keys...)
+		client := s.AddClient()
+		time.Sleep(time.Second)
+		unused := func(g coordinator.GroupStatus) bool { return g.Via == 0 }
+		require.True(t, slices.ContainsFunc(client.Coordinator().Status().Groups, unused))
+		s.dashboard = dashboardOf(client.Coordinator())
+		rows := s.view("").Leases.Rows
+		require.Len(t, rows, len(keys))
+		for _, row := range rows {
+			require.Equal(t, "held", row.State, row.Key)
+		}
 	})
 }
 

@@ -2,6 +2,7 @@ package dashboard
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
@@ -45,6 +46,17 @@ func readHealth(a *attachment) health {
 		h.cluster = admin.DescribeLocal(a.node)
 	}
 	return h
+}
+
+// leaderlessGroups returns the groups that have lost their leader, or that node cannot reach.
+func leaderlessGroups(node *coordinator.Coordinator) map[int]bool {
+	unavailable := bridge.AdminOf(node).UnavailableGroups()
+	groups := map[int]bool{}
+	for _, g := range node.Status().Groups {
+		reported := g.Term > 0 // false if a client has only just begun to use the group
+		groups[g.Group] = reported && g.Leader == 0 || slices.Contains(unavailable, g.Group)
+	}
+	return groups
 }
 
 // problems returns the errors of Available and Live. If the process is available, it includes what

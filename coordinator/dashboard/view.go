@@ -32,7 +32,7 @@ type overview struct {
 	Totals *totals     `json:"totals,omitempty"` // nil without local replicas
 	Scan   scanInfo    `json:"scan"`
 	Leases leaseList   `json:"leases"`
-	Queues []keyRow    `json:"queues"` // longest first
+	Queues keyRows     `json:"queues"` // longest first
 
 	Hot []hotKey `json:"hot_keys"`
 
@@ -190,7 +190,7 @@ type keyRow struct {
 	Group  int    `json:"group"`
 	Held   bool   `json:"held"`
 	// State is that of the oldest lease, except that it is "revoked" if any lease is
-	// revoked, and "reserved" if only a multi-key request blocks the key.
+	// revoked, and "reserved" if only a multi-key request blocks the key. See also stateUnconfirmed.
 	State       string      `json:"key_state"`
 	Explanation string      `json:"explanation,omitempty"` // why a key without a holder is unavailable
 	leaseRow                // see oldestLease
@@ -202,12 +202,40 @@ type keyRow struct {
 	Queue       []waiterRow `json:"queue"` // may be truncated
 }
 
+// stateUnconfirmed replaces the state of a key whose group has no known leader, or whose oldest
+// lease had no time left when it was read.
+//
+// Only a leader with a quorum can end a lease or a delay, so in an outage a replica keeps them
+// indefinitely. They cannot be called expired either: this process may be cut off from a majority
+// through which the holder still renews.
+const stateUnconfirmed = "unconfirmed"
+
+// markUnconfirmed changes the state of the key and of its oldest lease, where they have one.
+func (k *keyRow) markUnconfirmed() {
+	k.Held = false
+	if k.State != "" {
+		k.State = stateUnconfirmed
+	}
+	if k.LeaseState != "" {
+		k.LeaseState = stateUnconfirmed
+	}
+}
+
+// markLeaderless marks the keys of the given groups as unconfirmed.
+func (keys keyRows) markLeaderless(groups map[int]bool) {
+	for i := range keys {
+		if groups[keys[i].Group] {
+			keys[i].markUnconfirmed()
+		}
+	}
+}
+
 // leaseRow describes a lease, or the delay that follows it.
 type leaseRow struct {
 	Holder string `json:"holder"`
 	Token  string `json:"token"`
 	access
-	LeaseState string  `json:"state"`       // held, detached, revoked, minimum hold or lock-delay
+	LeaseState string  `json:"state"`       // held, detached, revoked, minimum hold, lock-delay or unconfirmed
 	Age        float64 `json:"age_seconds"` // subject to clock skew
 	Request    string  `json:"request_id"`
 	Meta       string  `json:"metadata,omitempty"`
@@ -374,6 +402,10 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	for _, k := range scan.queues {
 		v.Queues = append(v.Queues, k.row)
 	}
+	// The cached rows stay unmarked, because an outage can begin or end while they are in use.
+	leaderless := leaderlessGroups(a.node)
+	v.Leases.Rows.markLeaderless(leaderless)
+	v.Queues.markLeaderless(leaderless)
 	return v
 }
 
@@ -490,6 +522,9 @@ func (d *Dashboard) key(k coordinator.KeyInfo, at time.Time) keyRow {
 	default:
 		row.Explanation = fmt.Sprintf("The lease of %s ended uncleanly, and its lock-delay has not elapsed.", row.Holder)
 	}
+	if isOverdue(&k) {
+		row.markUnconfirmed()
+	}
 	return row
 }
 
@@ -581,8 +616,16 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 	v.keyRow = d.key(info, now)
 	v.Queue = d.waiterRows(queue, from+1, now)
 	leases := slices.Concat(info.Holders[:min(rowsPerPage, len(info.Holders))], info.Delayed[:min(rowsPerPage, len(info.Delayed))])
-	for _, h := range leases[:min(rowsPerPage, len(leases))] {
-		v.Leases = append(v.Leases, d.lease(h, now))
+	leaderless := !v.Linearizable && leaderlessGroups(a.node)[info.Group]
+	if leaderless {
+		v.markUnconfirmed()
+	}
+	for i, h := range leases[:min(rowsPerPage, len(leases))] {
+		row := d.lease(h, now)
+		if leaderless || i == 0 && isOverdue(&info) {
+			row.LeaseState = stateUnconfirmed
+		}
+		v.Leases = append(v.Leases, row)
 	}
 	return v, nil
 }

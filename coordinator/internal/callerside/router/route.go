@@ -29,6 +29,7 @@ type Route struct {
 
 	current   atomic.Pointer[selection]
 	available atomic.Bool // see Status.Available
+	timedOut  atomic.Bool // see Status.TimedOut
 	switches  atomic.Uint64
 
 	mu       sync.Mutex
@@ -99,6 +100,8 @@ type Status struct {
 	// Available is false until a member has passed a check, and while none has passed for
 	// protocol.ResponseTimeout.
 	Available bool
+	// TimedOut is true only in the second case.
+	TimedOut bool
 }
 
 // Status returns the state of the route. It is zero until the route is active.
@@ -114,6 +117,7 @@ func (rt *Route) Status() Status {
 		Index:      rt.index,
 		Switches:   rt.switches.Load(),
 		Available:  rt.available.Load(),
+		TimedOut:   rt.timedOut.Load(),
 	}
 }
 
@@ -314,6 +318,7 @@ func (rt *Route) setAvailable(available bool) {
 	if available {
 		rt.r.other.Store(nil)
 	}
+	rt.timedOut.Store(!available)
 	if rt.available.Swap(available) != available {
 		rt.r.cfg.OnChange()
 	}
