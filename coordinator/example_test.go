@@ -262,7 +262,7 @@ func ExampleLease_Token() {
 	}
 	defer c.Close()
 
-	guard := token.NewGuard() // runs next to the protected resource
+	var guard token.Guard // runs next to the protected resource
 	document := ""
 	write := func(text string, lease *coordinator.Lease) error {
 		return guard.Do(lease, func() error {

@@ -317,8 +317,11 @@ func TestGuarantee_DeadlockFreedom(t *testing.T) {
 					if holders[key].Add(1) != 1 {
 						t.Errorf("%q has two holders", key)
 					}
+					if tok, _ := set.Token(key); tok == guard.Highest(key) {
+						t.Errorf("%q was granted twice with token %v", key, tok)
+					}
 				}
-				if err := guard.AcceptStrict(set); err != nil {
+				if err := guard.Accept(set); err != nil {
 					t.Errorf("tokens of %v: %v", subset, err)
 				}
 				time.Sleep(2 * time.Millisecond)

@@ -400,13 +400,5 @@ func FuzzRoundTrip(f *testing.F) {
 		require.NoError(t, err)
 		require.NoError(t, viaSQL.Scan(column))
 		require.Equal(t, given, viaSQL)
-
-		next, err := given.Next()
-		if given == token.Max {
-			require.ErrorIs(t, err, token.ErrExhausted)
-			return
-		}
-		require.NoError(t, err)
-		require.Greater(t, next, given)
 	})
 }

@@ -30,9 +30,6 @@ type fence struct {
 	highest atomic.Uint64
 }
 
-// NewGuard returns an empty Guard.
-func NewGuard() *Guard { return new(Guard) }
-
 // Accept raises the fence of each exclusive key of lease to the key's token. It blocks while a read
 // or write of one of those resources is running.
 //
@@ -42,13 +39,7 @@ func NewGuard() *Guard { return new(Guard) }
 // Accept does not protect a write made after it returns, because a newer holder
 // may write in between. Use [Guard.Do] for writes.
 func (g *Guard) Accept(lease Lease) error {
-	return g.run(lease, atLeast, func() error { return nil })
-}
-
-// AcceptStrict is like [Guard.Accept] but also rejects a token equal to the
-// fence.
-func (g *Guard) AcceptStrict(lease Lease) error {
-	return g.run(lease, greater, func() error { return nil })
+	return g.Do(lease, func() error { return nil })
 }
 
 // Do atomically raises the fences of lease and calls write, returning its error. If [Guard.Accept]
@@ -61,13 +52,29 @@ func (g *Guard) AcceptStrict(lease Lease) error {
 // The fences stay raised if write fails or panics. Otherwise a stale holder could overwrite the
 // part that was applied. The caller may retry with the same lease.
 func (g *Guard) Do(lease Lease, write func() error) error {
-	return g.run(lease, atLeast, write)
-}
-
-// DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which
-// allows one write per lease. A failed write uses up its token.
-func (g *Guard) DoStrict(lease Lease, write func() error) error {
-	return g.run(lease, greater, write)
+	writes, err := WritesOf(lease)
+	if err != nil {
+		return err
+	}
+	if write == nil {
+		return errNilFunction
+	}
+	// The writes are sorted, so all calls lock their resources in the same order.
+	for _, w := range writes {
+		if w.IdempotencyKey != "" {
+			return fmt.Errorf("%w: a token.Guard does not deduplicate writes: pass the lease without an idempotency key", ErrInvalid)
+		}
+		f := g.fence(w.Resource)
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if err := w.CheckFence(Token(f.highest.Load())); err != nil {
+			return err
+		}
+	}
+	for _, w := range writes {
+		g.fence(w.Resource).highest.Store(uint64(w.Token))
+	}
+	return write()
 }
 
 // Read atomically checks the token of each key of lease against its fence and calls read, returning
@@ -125,39 +132,7 @@ func (g *Guard) ResetFence(r Reset) error {
 	return nil
 }
 
-// A rule reports whether a token passes the fence.
-type rule func(given, highest Token) bool
-
-func atLeast(given, highest Token) bool { return given >= highest }
-func greater(given, highest Token) bool { return given > highest }
-
 var errNilFunction = fmt.Errorf("%w: nil function", ErrInvalid)
-
-func (g *Guard) run(lease Lease, allowed rule, write func() error) error {
-	writes, err := WritesOf(lease)
-	if err != nil {
-		return err
-	}
-	if write == nil {
-		return errNilFunction
-	}
-	// The writes are sorted, so all calls lock their resources in the same order.
-	for _, w := range writes {
-		if w.IdempotencyKey != "" {
-			return fmt.Errorf("%w: a token.Guard does not deduplicate writes: pass the lease without an idempotency key", ErrInvalid)
-		}
-		f := g.fence(w.Resource)
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		if err := w.checkFence(allowed, Token(f.highest.Load())); err != nil {
-			return err
-		}
-	}
-	for _, w := range writes {
-		g.fence(w.Resource).highest.Store(uint64(w.Token))
-	}
-	return write()
-}
 
 // fence returns the entry for resource, creating it on first use.
 func (g *Guard) fence(resource string) *fence {

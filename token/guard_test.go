@@ -23,53 +23,38 @@ func TestStaleError_Message(t *testing.T) {
 	require.Less(t, len(long.Error()), 500)
 }
 
-func TestGuard_AcceptStrict(t *testing.T) {
-	guard := token.NewGuard()
-	require.NoError(t, guard.AcceptStrict(held("disk", 4)))
-	err := guard.AcceptStrict(held("disk", 4))
-	require.ErrorIs(t, err, token.ErrStale)
-	require.EqualError(t, err, `token: stale: resource "disk" rejected token 4: already used`)
-	require.ErrorIs(t, guard.AcceptStrict(held("disk", 3)), token.ErrStale)
-	require.NoError(t, guard.AcceptStrict(held("disk", 5)))
-	require.NoError(t, guard.Accept(held("disk", 5)))
-	require.ErrorIs(t, guard.AcceptStrict(held("disk", 5)), token.ErrStale)
-}
-
 func TestGuard_InvalidArguments(t *testing.T) {
 	write := func() error { return errors.New("the write must not be called") }
 	for name, check := range map[string]func(*token.Guard, token.Lease) error{
-		"Accept":       (*token.Guard).Accept,
-		"AcceptStrict": (*token.Guard).AcceptStrict,
-		"Do":           func(g *token.Guard, l token.Lease) error { return g.Do(l, write) },
-		"DoStrict":     func(g *token.Guard, l token.Lease) error { return g.DoStrict(l, write) },
+		"Accept": (*token.Guard).Accept,
+		"Do":     func(g *token.Guard, l token.Lease) error { return g.Do(l, write) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			guard := token.NewGuard()
-			err := check(guard, held("", 5))
+			var guard token.Guard
+			err := check(&guard, held("", 5))
 			require.ErrorIs(t, err, token.ErrInvalid)
 			require.ErrorContains(t, err, "empty resource name")
-			err = check(guard, held("disk", 0))
+			err = check(&guard, held("disk", 0))
 			require.ErrorIs(t, err, token.ErrInvalid)
 			require.ErrorContains(t, err, `"disk"`)
 			for value, bad := range invalidTokens {
-				require.ErrorIs(t, check(guard, held("disk", bad)), token.ErrInvalid, value)
+				require.ErrorIs(t, check(&guard, held("disk", bad)), token.ErrInvalid, value)
 			}
 			require.Zero(t, guard.Highest("disk"))
 			require.NoError(t, guard.Accept(held("disk", 1)))
 		})
 	}
 	t.Run("nil function", func(t *testing.T) {
-		guard := token.NewGuard()
+		var guard token.Guard
 		require.ErrorIs(t, guard.Read(held("disk", 5), nil), token.ErrInvalid)
 		require.ErrorIs(t, guard.Do(held("disk", 5), nil), token.ErrInvalid)
-		require.ErrorIs(t, guard.DoStrict(held("disk", 5), nil), token.ErrInvalid)
 		require.Zero(t, guard.Highest("disk"))
 	})
 }
 
 func TestGuard_Do(t *testing.T) {
 	t.Run("returns the write's error", func(t *testing.T) {
-		guard := token.NewGuard()
+		var guard token.Guard
 		calls := 0
 		failed := errors.New("disk full")
 		require.NoError(t, guard.Do(held("disk", 5), func() error { calls++; return nil }))
@@ -77,21 +62,21 @@ func TestGuard_Do(t *testing.T) {
 		require.Equal(t, 2, calls)
 	})
 	t.Run("raises the fence before writing", func(t *testing.T) {
-		guard := token.NewGuard()
+		var guard token.Guard
 		require.NoError(t, guard.Do(held("disk", 5), func() error {
 			require.Equal(t, token.Token(5), guard.Highest("disk"))
 			return nil
 		}))
 	})
 	t.Run("panic keeps the fence and unlocks", func(t *testing.T) {
-		guard := token.NewGuard()
+		var guard token.Guard
 		require.PanicsWithValue(t, "boom", func() { _ = guard.Do(held("disk", 5), func() error { panic("boom") }) })
 		require.Equal(t, token.Token(5), guard.Highest("disk"))
 		require.ErrorIs(t, guard.Accept(held("disk", 4)), token.ErrStale)
 		require.NoError(t, guard.Accept(held("disk", 6)))
 	})
 	t.Run("Goexit unlocks", func(t *testing.T) {
-		guard := token.NewGuard()
+		var guard token.Guard
 		left := make(chan struct{})
 		go func() {
 			defer close(left)
@@ -102,7 +87,7 @@ func TestGuard_Do(t *testing.T) {
 		require.NoError(t, guard.Accept(held("disk", 5)))
 	})
 	t.Run("resources are locked separately", func(t *testing.T) {
-		guard := token.NewGuard()
+		var guard token.Guard
 		require.NoError(t, guard.Do(held("a", 5), func() error {
 			return guard.Do(held("b", 1), func() error { return guard.Accept(held("c", 1)) })
 		}))
@@ -114,7 +99,7 @@ func TestGuard_Do(t *testing.T) {
 func TestGuard_DoIsAtomic(t *testing.T) {
 	seed := testutil.Seed(t)
 	const writers, writes, resources = 8, 400, 3
-	guard := token.NewGuard()
+	var guard token.Guard
 	var cells [resources]struct{ written, half token.Token }
 	var running sync.WaitGroup
 	for writer := range writers {
@@ -148,29 +133,25 @@ func TestGuard_DoIsAtomic(t *testing.T) {
 // If Accept did not wait, the new holder could read before the old holder's write
 // completes.
 func TestGuard_AcceptWaitsForWrite(t *testing.T) {
-	for _, accept := range []func(*token.Guard, token.Lease) error{
-		(*token.Guard).Accept, (*token.Guard).AcceptStrict,
-	} {
-		guard := token.NewGuard()
-		var written bool // synchronized only by the guard
-		accepted := make(chan struct{})
-		require.NoError(t, guard.Do(held("disk", 5), func() error {
-			go func() {
-				defer close(accepted)
-				if err := accept(guard, held("disk", 6)); err != nil {
-					t.Error(err)
-				}
-				if !written {
-					t.Error("6 was accepted while 5 was writing")
-				}
-			}()
-			for range 1000 {
-				runtime.Gosched()
+	var guard token.Guard
+	var written bool // synchronized only by the guard
+	accepted := make(chan struct{})
+	require.NoError(t, guard.Do(held("disk", 5), func() error {
+		go func() {
+			defer close(accepted)
+			if err := guard.Accept(held("disk", 6)); err != nil {
+				t.Error(err)
 			}
-			written = true
-			return nil
-		}))
-		<-accepted
-		require.Equal(t, token.Token(6), guard.Highest("disk"))
-	}
+			if !written {
+				t.Error("6 was accepted while 5 was writing")
+			}
+		}()
+		for range 1000 {
+			runtime.Gosched()
+		}
+		written = true
+		return nil
+	}))
+	<-accepted
+	require.Equal(t, token.Token(6), guard.Highest("disk"))
 }

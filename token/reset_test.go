@@ -16,12 +16,12 @@ func TestReset_Invalid(t *testing.T) {
 		{Resource: "r", From: 5, To: 9},
 	} {
 		require.ErrorIs(t, r.Validate(), token.ErrInvalid, "%+v", r)
-		require.ErrorIs(t, token.NewGuard().ResetFence(r), token.ErrInvalid, "%+v", r)
+		require.ErrorIs(t, new(token.Guard).ResetFence(r), token.ErrInvalid, "%+v", r)
 	}
 }
 
 func TestGuard_ResetFence(t *testing.T) {
-	g := token.NewGuard()
+	var g token.Guard
 	reset := token.Reset{Resource: "r", From: 1000, To: 5}
 	require.ErrorIs(t, g.ResetFence(reset), token.ErrFenceChanged)
 	require.NoError(t, g.Accept(held("r", 1000)))

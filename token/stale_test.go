@@ -17,7 +17,7 @@ func TestStaleError_Advice(t *testing.T) {
 }
 
 func TestStaleError_Pruned(t *testing.T) {
-	for _, given := range []token.Token{9, 5000} {
+	for _, given := range []token.Token{9, 4999} {
 		err := &token.StaleError{Resource: "r", Given: given, Highest: 5000, Pruned: true}
 		require.ErrorIs(t, err, token.ErrStale)
 		require.ErrorContains(t, err, "fences up to 5000 have been pruned")

@@ -30,17 +30,6 @@ func (t Token) IsZero() bool { return t == 0 }
 // Valid reports whether t could have been issued: it is from 1 to [Max].
 func (t Token) Valid() bool { return t.check() == nil }
 
-// Next returns t+1. It returns [ErrInvalid] if t is invalid, and [ErrExhausted] if t is [Max].
-func (t Token) Next() (Token, error) {
-	if err := t.check(); err != nil {
-		return 0, err
-	}
-	if t == Max {
-		return 0, fmt.Errorf("%w: %s is the highest token", ErrExhausted, t)
-	}
-	return t + 1, nil
-}
-
 func (t Token) check() error {
 	if t == 0 {
 		return fmt.Errorf("%w: zero token", ErrInvalid)
@@ -74,10 +63,7 @@ var (
 type StaleError struct {
 	Resource string
 	Given    Token // the rejected token
-	// Highest is the resource's fence. It equals Given only if a strict check, such
-	// as [Write.CheckFenceStrict], rejected the second use of a token. The first
-	// may have been an attempt of the same write, whose response was lost.
-	Highest Token
+	Highest  Token // the resource's fence
 	// Pruned reports that the resource has no fence of its own, and that Highest is the guard's
 	// floor: the highest of the pruned fences that may have been the resource's.
 	Pruned bool
@@ -89,9 +75,6 @@ func (e *StaleError) Error() string {
 		return fmt.Sprintf("%v: resource %s rejected token %s: fences up to %s have been pruned "+
 			"(if the lease is still held, acquire it again; see docs/fencing.md#pruning-fences)",
 			ErrStale, clip(e.Resource), e.Given, e.Highest)
-	}
-	if e.Given == e.Highest {
-		return fmt.Sprintf("%v: resource %s rejected token %s: already used", ErrStale, clip(e.Resource), e.Given)
 	}
 	// A guard cannot tell an old lease from a mistake, so the advice is conditional. A new
 	// token overcomes a single write from another cluster, because tokens follow the clock.

@@ -25,32 +25,6 @@ func TestToken_Limits(t *testing.T) {
 	require.EqualValues(t, 8, token.BinaryBytes)
 }
 
-func TestNext(t *testing.T) {
-	t.Run("increments", func(t *testing.T) {
-		next, err := token.Token(41).Next()
-		require.NoError(t, err)
-		require.Equal(t, token.Token(42), next)
-	})
-	t.Run("reaches Max", func(t *testing.T) {
-		next, err := (token.Max - 1).Next()
-		require.NoError(t, err)
-		require.Equal(t, token.Max, next)
-	})
-	t.Run("exhausted", func(t *testing.T) {
-		next, err := token.Max.Next()
-		require.ErrorIs(t, err, token.ErrExhausted)
-		require.Zero(t, next)
-	})
-	t.Run("invalid token", func(t *testing.T) {
-		_, err := token.Token(0).Next()
-		require.ErrorIs(t, err, token.ErrInvalid)
-		for name, bad := range invalidTokens {
-			_, err := bad.Next()
-			require.ErrorIs(t, err, token.ErrInvalid, name)
-		}
-	})
-}
-
 func TestToken_Zero(t *testing.T) {
 	var none token.Token
 	require.True(t, none.IsZero())

@@ -53,14 +53,8 @@ func (w Write) Validate() error {
 // CheckFence returns a [*StaleError] if w.Token is below highest, the resource's
 // fence. It is a building block for guards: the caller must read the fence, raise
 // it and write in one atomic step.
-func (w Write) CheckFence(highest Token) error { return w.checkFence(atLeast, highest) }
-
-// CheckFenceStrict is like [Write.CheckFence] but also rejects a token equal to
-// the fence.
-func (w Write) CheckFenceStrict(highest Token) error { return w.checkFence(greater, highest) }
-
-func (w Write) checkFence(allowed rule, highest Token) error {
-	if !allowed(w.Token, highest) {
+func (w Write) CheckFence(highest Token) error {
+	if w.Token < highest {
 		return &StaleError{Resource: w.Resource, Given: w.Token, Highest: highest}
 	}
 	return nil

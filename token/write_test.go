@@ -53,10 +53,7 @@ func TestWrite_CheckFence(t *testing.T) {
 	w := token.Write{Resource: "invoices", Token: 5}
 	for _, highest := range []token.Token{0, 1, 4} {
 		require.NoError(t, w.CheckFence(highest))
-		require.NoError(t, w.CheckFenceStrict(highest))
 	}
 	require.NoError(t, w.CheckFence(5))
-	require.Equal(t, &token.StaleError{Resource: "invoices", Given: 5, Highest: 5}, w.CheckFenceStrict(5))
 	require.Equal(t, &token.StaleError{Resource: "invoices", Given: 5, Highest: 6}, w.CheckFence(6))
-	require.Equal(t, &token.StaleError{Resource: "invoices", Given: 5, Highest: 6}, w.CheckFenceStrict(6))
 }

@@ -125,10 +125,7 @@ type rowWriter struct {
 func (w *rowWriter) Acquire(ctx context.Context, keys []string) error {
 	switch w.Protection {
 	case DoConcurrent:
-		_, err := w.guard.DoConcurrent(ctx, w.held, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
-			return nil, w.update(ctx, tx)
-		})
-		return err
+		return w.guard.DoConcurrent(ctx, w.held, w.update)
 	case OwnLease, OwnFence:
 		lease, err := w.client.Acquire(ctx, keys[0])
 		if err != nil {

@@ -132,7 +132,7 @@ func TestMetrics_Observe(t *testing.T) {
 
 func TestMetrics_RecordStale(t *testing.T) {
 	m := metrics.New()
-	guard := token.NewGuard()
+	var guard token.Guard
 	require.NoError(t, m.RecordStale(guard.Accept(token.Write{Resource: "resource", Token: 2})))
 	require.ErrorIs(t, m.RecordStale(guard.Accept(token.Write{Resource: "resource", Token: 1})), token.ErrStale)
 	require.ErrorIs(t, m.RecordStale(context.Canceled), context.Canceled)

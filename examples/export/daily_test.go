@@ -58,10 +58,9 @@ func (j *dailyJob) ensureDone(ctx context.Context, day string) error {
 		}
 		// Commit the job's writes and the receipt in one transaction.
 		once := token.WithIdempotencyKey(lease, token.IdempotencyKey(day))
-		_, err = j.guard.Do(ctx, once, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
-			return nil, j.save(ctx, tx, day)
+		return j.guard.Do(ctx, once, func(ctx context.Context, tx *sql.Tx) error {
+			return j.save(ctx, tx, day)
 		})
-		return err
 	})
 }
 

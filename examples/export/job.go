@@ -138,7 +138,7 @@ func (j *job) commit(ctx context.Context, lease *coordinator.Lease, p page) (tok
 	once := token.WithIdempotencyKey(lease, p.idempotencyKey())
 	var errs error
 	for range commitAttempts {
-		receipt, err := j.guard.Do(ctx, once, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+		receipt, err := j.guard.DoWithReceipt(ctx, once, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			_, err := tx.ExecContext(ctx, `
 				INSERT INTO pages (number, orders, cents) VALUES (?, ?, ?)
 				ON CONFLICT (number) DO UPDATE

@@ -78,16 +78,15 @@ func (l *leader) recordAll(ctx context.Context, lease *coordinator.Lease) error 
 // balance after its successor's newer ones. With Do in place of DoConcurrent, the workers would
 // take turns, because they share one lease.
 func (l *leader) record(ctx context.Context, lease *coordinator.Lease, account string) error {
-	_, err := l.store.guard.DoConcurrent(ctx, lease, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+	return l.store.guard.DoConcurrent(ctx, lease, func(ctx context.Context, tx *sql.Tx) error {
 		// Read inside the transaction. Until the fence is raised, the previous leader can still
 		// write.
 		cents, err := readBalance(ctx, tx, account)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		_, err = tx.ExecContext(ctx, `INSERT INTO ledger (account, cents, writer, token) VALUES ($1, $2, $3, $4)`,
 			account, cents, l.name, lease.Token())
-		return nil, err
+		return err
 	})
-	return err
 }

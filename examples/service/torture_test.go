@@ -461,13 +461,13 @@ func (w *writer) transact(ctx context.Context, held *coordinator.Lease, concurre
 		}
 		return token.Receipt{}, tx.Commit()
 	case concurrent && usePgx:
-		return pgxGuard.DoConcurrent(ctx, lease, insertPgx)
+		return pgxGuard.DoConcurrentWithReceipt(ctx, lease, insertPgx)
 	case concurrent:
-		return sqlGuard.DoConcurrent(ctx, lease, insertSQL)
+		return sqlGuard.DoConcurrentWithReceipt(ctx, lease, insertSQL)
 	case usePgx:
-		return pgxGuard.Do(ctx, lease, insertPgx)
+		return pgxGuard.DoWithReceipt(ctx, lease, insertPgx)
 	default:
-		return sqlGuard.Do(ctx, lease, insertSQL)
+		return sqlGuard.DoWithReceipt(ctx, lease, insertSQL)
 	}
 }
 

@@ -64,7 +64,7 @@ func (t transfer) execute(ctx context.Context, c *coordinator.Coordinator, s *st
 	err := c.DoAll(ctx, keys, func(_ context.Context, leases *coordinator.LeaseSet) error {
 		// This short transaction keeps the request's context, so it may finish after the leases are
 		// lost. That is safe, because the guard rejects it if a later holder has written.
-		receipt, err := s.guard.Do(ctx, token.WithIdempotencyKey(leases, token.IdempotencyKey(t.ID)), t.apply)
+		receipt, err := s.guard.DoWithReceipt(ctx, token.WithIdempotencyKey(leases, token.IdempotencyKey(t.ID)), t.apply)
 		if err != nil {
 			return err
 		}

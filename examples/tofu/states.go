@@ -52,9 +52,8 @@ func (s *states) get(ctx context.Context, name string) (body []byte, _ error) {
 // put replaces a state, or returns token.ErrStale.
 func (s *states) put(ctx context.Context, name string, fence token.Token, body []byte) error {
 	w := token.Write{Resource: name, Token: fence} // a detached lock has no lease
-	_, err := s.guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+	return s.guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) error {
 		_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO state (name, body) VALUES (?, ?)`, name, body)
-		return nil, err
+		return err
 	})
-	return err
 }

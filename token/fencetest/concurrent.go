@@ -49,7 +49,7 @@ func testConcurrentCalls(t *fixture) {
 
 // The write with the highest token must be last in the list.
 func testConcurrentTokens(t *fixture) {
-	t.contend(func(i int) call { return call{method: appendAny, write: on("", token.Token(1+i), "")} })
+	t.contend(func(i int) call { return call{method: appendEntry, write: on("", token.Token(1+i), "")} })
 }
 
 // The highest token must end up as the fence.
@@ -59,18 +59,13 @@ func testConcurrentAccepts(t *fixture) {
 
 // No write may be lost.
 func testConcurrentSameToken(t *fixture) {
-	t.contend(func(int) call { return call{method: appendAny, write: on("", 5, "")} })
-}
-
-// Exactly one write may succeed.
-func testConcurrentStrict(t *fixture) {
-	t.contend(func(int) call { return call{method: appendStrict, write: on("", 5, "")} })
+	t.contend(func(int) call { return call{method: appendEntry, write: on("", 5, "")} })
 }
 
 // Exactly one write may be applied; the others must be replayed.
 func testConcurrentSameKey(t *fixture) {
 	t.contend(func(i int) call {
-		return call{method: []method{appendAny, appendStrict}[i%2], write: on("", token.Token(1+i%3), "bill")}
+		return call{method: appendEntry, write: on("", token.Token(1+i%3), "bill")}
 	})
 }
 
@@ -79,7 +74,7 @@ func testConcurrentSameKey(t *fixture) {
 func testSharedReadIsAtomic(t *fixture) {
 	t.append(on("list", 1, ""), written)
 	want := t.entries("list")
-	write := call{method: appendAny, write: on("list", 3, ""), entry: t.newEntry()}
+	write := call{method: appendEntry, write: on("list", 3, ""), entry: t.newEntry()}
 	done := make(chan struct{})
 	start := sync.OnceFunc(func() {
 		go func() {

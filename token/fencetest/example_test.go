@@ -20,23 +20,13 @@ type memory struct {
 	lists map[string][]string
 }
 
+// Append checks the context itself, because token.Guard does not.
 func (m *memory) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return m.write(ctx, m.guard.Do, w, entry)
-}
-
-func (m *memory) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return m.write(ctx, m.guard.DoStrict, w, entry)
-}
-
-// write checks the context itself, because token.Guard does not.
-func (m *memory) write(
-	ctx context.Context, do func(token.Lease, func() error) error, w token.Write, entry string,
-) (token.Receipt, error) {
 	if err := ctx.Err(); err != nil {
 		return token.Receipt{}, err
 	}
 	receipt := token.Receipt{Token: w.Token}
-	err := do(w, func() error {
+	err := m.guard.Do(w, func() error {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		m.lists[w.Resource] = append(m.lists[w.Resource], entry)

@@ -40,8 +40,6 @@ type Guard interface {
 	// of the list in decimal. If entry starts with "fail", the write function must
 	// append it and then return an error.
 	Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error)
-	// AppendStrict is like Append but also rejects a token equal to the fence.
-	AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error)
 	// Accept raises the fence without writing.
 	Accept(ctx context.Context, w token.Write) error
 	// ReadEntries reads the list under a shared lease with token t. If the guard
@@ -123,7 +121,6 @@ func testCases(opts Options) []testCase {
 		{"InitialState", testInitialState, true},
 		{"LowerToken", testLowerToken, true},
 		{"EqualToken", testEqualToken, true},
-		{"Strict", testStrict, true},
 		{"LargeTokens", testLargeTokens, true},
 		{"IndependentResources", testIndependentResources, true},
 		{"Accept", testAccept, true},
@@ -156,7 +153,6 @@ func testCases(opts Options) []testCase {
 		{"ConcurrentTokens", testConcurrentTokens, true},
 		{"ConcurrentAccepts", testConcurrentAccepts, true},
 		{"ConcurrentSameToken", testConcurrentSameToken, true},
-		{"ConcurrentStrict", testConcurrentStrict, true},
 		{"ConcurrentSameKey", testConcurrentSameKey, keys},
 		{"ConcurrentCalls", testConcurrentCalls, true},
 		{"PruneKeepsFloor", testPruneKeepsFloor, prunes},

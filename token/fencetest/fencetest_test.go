@@ -36,7 +36,6 @@ type bug string
 
 const (
 	compares32Bits    bug = "compares 32 bits"
-	strictAllowsEqual bug = "strict write accepts an equal token"
 	ignoresContext    bug = "ignores the context"
 	joinsNames        bug = "joins resource and key"
 	checksTokenFirst  bug = "checks the token before the key"
@@ -108,11 +107,7 @@ func pruneFake(_ *testing.T, guard Guard) {
 func (g *fakeGuard) fence(resource string) token.Token { return cmp.Or(g.fences[resource], g.floor) }
 
 func (g *fakeGuard) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return g.do(ctx, appendAny, w, entry)
-}
-
-func (g *fakeGuard) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return g.do(ctx, appendStrict, w, entry)
+	return g.do(ctx, appendEntry, w, entry)
 }
 
 func (g *fakeGuard) Accept(ctx context.Context, w token.Write) error {
@@ -130,7 +125,7 @@ func (g *fakeGuard) ReadEntries(ctx context.Context, resource string, t token.To
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if err := g.check(sharedRead, w); err != nil {
+	if err := g.check(w); err != nil {
 		return nil, err
 	}
 	checked()
@@ -170,7 +165,7 @@ func (g *fakeGuard) do(ctx context.Context, m method, w token.Write, entry strin
 	if g.bug == joinsNames {
 		key = [2]string{key[0] + "/" + key[1]}
 	}
-	if err := g.check(m, w); err != nil && g.bug == checksTokenFirst {
+	if err := g.check(w); err != nil && g.bug == checksTokenFirst {
 		return token.Receipt{}, err
 	}
 	if r, ok := g.receipts[key]; ok {
@@ -180,7 +175,7 @@ func (g *fakeGuard) do(ctx context.Context, m method, w token.Write, entry strin
 		return token.Receipt{Token: r.Token, Value: bytes.Clone(r.Value), Replayed: true}, nil
 	}
 	g.yieldIf(racyLookup)
-	if err := g.check(m, w); err != nil {
+	if err := g.check(w); err != nil {
 		return token.Receipt{}, err
 	}
 	g.yieldIf(racyCheck)
@@ -204,13 +199,10 @@ func (g *fakeGuard) do(ctx context.Context, m method, w token.Write, entry strin
 	return token.Receipt{Token: w.Token, Value: []byte(value)}, nil
 }
 
-func (g *fakeGuard) check(m method, w token.Write) error {
+func (g *fakeGuard) check(w token.Write) error {
 	fence := g.fence(w.Resource)
-	switch {
-	case g.bug == compares32Bits && uint32(w.Token) > uint32(fence):
+	if g.bug == compares32Bits && uint32(w.Token) > uint32(fence) {
 		return nil
-	case m == appendStrict && g.bug != strictAllowsEqual:
-		return w.CheckFenceStrict(fence)
 	}
 	return w.CheckFence(fence)
 }
@@ -252,14 +244,13 @@ func TestRun_DetectsBrokenGuards(t *testing.T) {
 	}
 	for b, detectedBy := range map[bug][]string{
 		compares32Bits:    {"LargeTokens"},
-		strictAllowsEqual: {"Strict", "ConcurrentStrict"},
 		ignoresContext:    {"CanceledContext", "RandomCalls"},
 		joinsNames:        {"NameSeparators"},
 		checksTokenFirst:  {"Replay", "Interleavings"},
 		replayKeepsFence:  {"ReplayRaisesFence", "ConcurrentCalls"},
 		noRollback:        {"Rollback", "ConcurrentCalls"},
 		losesFences:       {"ReopenKeepsFences", "ReopenKeepsFloor", "RandomCalls"},
-		racyCheck:         {"ConcurrentTokens", "ConcurrentStrict"},
+		racyCheck:         {"ConcurrentTokens"},
 		racyLookup:        {"ConcurrentSameKey"},
 		forgetsFloor:      {"PruneKeepsFloor", "PruneSharedFloor", "ConcurrentPrune"},
 		lowersFloor:       {"PruneKeepsFloor", "PruneSharedFloor"},
@@ -290,7 +281,7 @@ func TestRun_DetectsBrokenGuards(t *testing.T) {
 }
 
 func TestModel_Linearizable(t *testing.T) {
-	write := call{method: appendAny, write: on("list", 5, ""), entry: "x", start: 3, end: 5}
+	write := call{method: appendEntry, write: on("list", 5, ""), entry: "x", start: 3, end: 5}
 	write.receipt = token.Receipt{Token: 5, Value: []byte("1")}
 	check := func(acceptEnd int64, fence token.Token, entries ...string) bool {
 		calls := []call{{method: accept, write: on("list", 6, ""), start: 1, end: acceptEnd}, write}

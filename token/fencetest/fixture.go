@@ -36,18 +36,13 @@ func on(resource string, t token.Token, key token.IdempotencyKey) token.Write {
 
 func (t *fixture) append(w token.Write, want effect) token.Receipt {
 	t.Helper()
-	return t.step(call{method: appendAny, write: w, entry: t.newEntry()}, want)
-}
-
-func (t *fixture) appendStrict(w token.Write, want effect) token.Receipt {
-	t.Helper()
-	return t.step(call{method: appendStrict, write: w, entry: t.newEntry()}, want)
+	return t.step(call{method: appendEntry, write: w, entry: t.newEntry()}, want)
 }
 
 // fail makes a call whose write function returns an error.
-func (t *fixture) fail(m method, w token.Write, want effect) {
+func (t *fixture) fail(w token.Write, want effect) {
 	t.Helper()
-	t.step(call{method: m, write: w, entry: "fail " + t.newEntry()}, want)
+	t.step(call{method: appendEntry, write: w, entry: "fail " + t.newEntry()}, want)
 }
 
 func (t *fixture) accept(w token.Write, want effect) {

@@ -20,14 +20,13 @@ import (
 type method string
 
 const (
-	appendAny    method = "Append"
-	appendStrict method = "AppendStrict"
-	accept       method = "Accept"
-	sharedRead   method = "ReadEntries"
+	appendEntry method = "Append"
+	accept      method = "Accept"
+	sharedRead  method = "ReadEntries"
 )
 
 // methods lists the methods that take a token.Write.
-var methods = []method{appendAny, appendStrict, accept}
+var methods = []method{appendEntry, accept}
 
 // call holds the arguments and results of one Guard call.
 type call struct {
@@ -47,10 +46,8 @@ type call struct {
 
 func (c call) run(ctx context.Context, g Guard) call {
 	switch c.method {
-	case appendAny:
+	case appendEntry:
 		c.receipt, c.err = g.Append(ctx, c.write, c.entry)
-	case appendStrict:
-		c.receipt, c.err = g.AppendStrict(ctx, c.write, c.entry)
 	case accept:
 		c.err = g.Accept(ctx, c.write)
 	case sharedRead:
@@ -183,7 +180,7 @@ func (s state) expect(c call) outcome {
 		return outcome{effect: invalid}
 	case applied:
 		return outcome{effect: replayed, receipt: original}
-	case w.Token < s.highest, w.Token == s.highest && c.method == appendStrict:
+	case w.Token < s.highest:
 		return outcome{effect: stale, staleErr: token.StaleError{Resource: w.Resource, Given: w.Token, Highest: s.highest}}
 	case c.method == accept:
 		return outcome{effect: accepted}

@@ -30,12 +30,11 @@ func testPruneKeepsFloor(t *fixture) {
 	t.append(on("list", 5, ""), written)
 	t.prune()
 	t.append(on("list", 4, ""), stale)
-	t.appendStrict(on("list", 5, ""), stale)
 	t.accept(on("list", 4, ""), stale)
 	t.read(on("list", 4, ""), stale)
 	t.append(on("list", 5, ""), written)
 	t.prune()
-	t.appendStrict(on("list", 6, ""), written)
+	t.append(on("list", 6, ""), written)
 	t.prune()
 	t.append(on("list", 5, ""), stale)
 }
@@ -96,7 +95,7 @@ func testConcurrentPrune(t *fixture) {
 		var calls []call
 		for i := range writers {
 			w := on("list", token.Token(1+batch+i%4), "")
-			calls = append(calls, call{method: appendAny, write: w, entry: fmt.Sprintf("entry %d.%d", batch, i)})
+			calls = append(calls, call{method: appendEntry, write: w, entry: fmt.Sprintf("entry %d.%d", batch, i)})
 		}
 		var wg sync.WaitGroup
 		t.Cleanup(wg.Wait) // in case prune fails the test

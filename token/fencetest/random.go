@@ -31,7 +31,7 @@ func testRandomCalls(t *fixture) {
 			t.checkAll()
 		}
 	}
-	t.requireCoverage(seen, string(written), string(accepted), string(stale), "stale with an equal token",
+	t.requireCoverage(seen, string(written), string(accepted), string(stale),
 		string(failed), string(invalid), string(canceled))
 	if !t.opts.NoIdempotencyKeys {
 		t.requireCoverage(seen, string(replayed), "replayed with a lower token", "replayed with a higher token")
@@ -42,8 +42,6 @@ func testRandomCalls(t *fixture) {
 func kindOf(c call, before token.Token) string {
 	effect := c.observed().effect
 	switch {
-	case effect == stale && c.write.Token == before:
-		return "stale with an equal token"
 	case effect == replayed && c.write.Token < before:
 		return "replayed with a lower token"
 	case effect == replayed && c.write.Token > before:
@@ -105,17 +103,13 @@ func listNames(round int) []string {
 
 // call picks a method and whether the write fails.
 func (g *generator) call(entry string) call {
-	c := call{method: appendAny, entry: entry}
+	c := call{method: appendEntry, entry: entry}
 	if g.IntN(8) == 0 {
 		c.entry = "fail " + entry
 	}
-	n := g.IntN(10)
-	switch {
-	case n == 0:
+	if g.IntN(10) == 0 {
 		c.method = accept
 		c.entry = ""
-	case n < 4:
-		c.method = appendStrict
 	}
 	return c
 }
@@ -155,7 +149,7 @@ func testInterleavings(t *fixture) {
 		for _, writer := range orders[i%len(orders)] {
 			key := scripts[i/len(orders)][writer][next[writer]]
 			next[writer]++
-			t.compare(call{method: appendAny, write: on(resource, token.Token(writer+1), key), entry: t.newEntry()})
+			t.compare(call{method: appendEntry, write: on(resource, token.Token(writer+1), key), entry: t.newEntry()})
 		}
 		t.reset()
 	}

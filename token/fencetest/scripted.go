@@ -20,7 +20,6 @@ func testLowerToken(t *fixture) {
 	t.append(on("list", 5, ""), written)
 	for _, lower := range []token.Token{4, 1, 3} {
 		t.append(on("list", lower, ""), stale)
-		t.appendStrict(on("list", lower, ""), stale)
 		t.accept(on("list", lower, ""), stale)
 	}
 	t.append(on("list", 9, ""), written)
@@ -38,25 +37,12 @@ func testEqualToken(t *fixture) {
 	t.append(on("list", 5, ""), written)
 }
 
-func testStrict(t *fixture) {
-	t.appendStrict(on("list", 5, ""), written)
-	t.appendStrict(on("list", 5, ""), stale)
-	t.appendStrict(on("list", 6, ""), written)
-	t.append(on("list", 6, ""), written) // the two methods share a fence
-	t.appendStrict(on("list", 6, ""), stale)
-	t.append(on("list", 7, ""), written)
-	t.appendStrict(on("list", 7, ""), stale)
-	t.accept(on("list", 8, ""), accepted)
-	t.appendStrict(on("list", 8, ""), stale)
-	t.appendStrict(on("list", 9, ""), written)
-}
-
 func testLargeTokens(t *fixture) {
 	t.append(on("list", 1<<32-1, ""), written)
 	t.append(on("list", 1<<32+1, ""), written)
 	t.append(on("list", 1<<32-1, ""), stale)
 	t.append(on("list", token.Max-1, ""), written)
-	t.appendStrict(on("list", token.Max, ""), written)
+	t.append(on("list", token.Max, ""), written)
 	t.append(on("list", token.Max-1, ""), stale)
 	t.append(on("list", token.Max, ""), written)
 }
@@ -65,7 +51,7 @@ func testIndependentResources(t *fixture) {
 	t.append(on("list", 9, ""), written)
 	t.append(on("another list", 1, ""), written)
 	t.accept(on("third list", 4, ""), accepted)
-	t.appendStrict(on("another list", 2, ""), written)
+	t.append(on("another list", 2, ""), written)
 	t.append(on("third list", 3, ""), stale)
 	t.append(on("list", 9, ""), written)
 }
@@ -87,7 +73,6 @@ func testAcceptProtectsReads(t *fixture) {
 	t.append(on("list", 1, ""), written)
 	t.accept(on("list", 2, ""), accepted)
 	t.append(on("list", 1, ""), stale)
-	t.appendStrict(on("list", 1, ""), stale)
 	t.append(on("list", 2, ""), written)
 }
 
@@ -121,7 +106,7 @@ func testRejectedWrite(t *fixture) {
 	t.append(on("list", 5, ""), written)
 	t.append(on("another list", 5, ""), written)
 	t.append(on("list", 4, key("a")), stale)
-	t.appendStrict(on("list", 5, key("b")), stale)
+	t.append(on("list", 1, key("b")), stale)
 	t.accept(on("list", 3, ""), stale)
 	t.append(on("list", 0, key("c")), invalid)
 	t.append(on("list", 1<<63, key("d")), invalid)
@@ -214,8 +199,7 @@ func testCanceledContext(t *fixture) {
 	t.append(on("list", 5, ""), written)
 	for _, ctxErr := range []error{context.Canceled, context.DeadlineExceeded} {
 		for _, key := range keys {
-			t.step(call{method: appendAny, write: on("list", 7, key), entry: t.newEntry(), ctxErr: ctxErr}, canceled)
-			t.step(call{method: appendStrict, write: on("list", 7, key), entry: t.newEntry(), ctxErr: ctxErr}, canceled)
+			t.step(call{method: appendEntry, write: on("list", 7, key), entry: t.newEntry(), ctxErr: ctxErr}, canceled)
 		}
 		t.step(call{method: accept, write: on("list", 7, ""), ctxErr: ctxErr}, canceled)
 	}
@@ -295,19 +279,19 @@ func testTokenAndKey(t *fixture) {
 
 func testReplay(t *fixture) {
 	t.append(on("list", 5, "bill"), written)
-	t.append(on("list", 5, "bill"), replayed)       // the same holder
-	t.append(on("list", 4, "bill"), replayed)       // an earlier holder
-	t.append(on("list", 6, "bill"), replayed)       // the next holder
-	t.append(on("list", 5, "bill"), replayed)       // the original holder, now stale
-	t.appendStrict(on("list", 6, "bill"), replayed) // the key is checked before the token
-	t.appendStrict(on("list", 4, "bill"), replayed)
-	t.appendStrict(on("list", 7, "bill"), replayed)
-	t.fail(appendAny, on("list", 7, "bill"), replayed) // its write function is not called
-	t.fail(appendStrict, on("list", 8, "bill"), replayed)
+	t.append(on("list", 5, "bill"), replayed) // the same holder
+	t.append(on("list", 4, "bill"), replayed) // an earlier holder
+	t.append(on("list", 6, "bill"), replayed) // the next holder
+	t.append(on("list", 5, "bill"), replayed) // the original holder, now stale
+	t.append(on("list", 6, "bill"), replayed)
+	t.append(on("list", 4, "bill"), replayed) // the key is checked before the token
+	t.append(on("list", 7, "bill"), replayed)
+	t.fail(on("list", 7, "bill"), replayed) // its write function is not called
+	t.fail(on("list", 8, "bill"), replayed)
 
-	t.appendStrict(on("list", 9, "strict"), written)
-	t.appendStrict(on("list", 9, "strict"), replayed)
-	t.append(on("list", 8, "strict"), replayed)
+	t.append(on("list", 9, "another"), written)
+	t.append(on("list", 9, "another"), replayed)
+	t.append(on("list", 8, "another"), replayed)
 }
 
 func testKeyRetention(t *fixture) {
@@ -328,11 +312,10 @@ func testReplayRaisesFence(t *fixture) {
 	t.append(on("list", 5, "bill"), written)
 	t.append(on("list", 8, "bill"), replayed)
 	t.append(on("list", 7, ""), stale)
-	t.appendStrict(on("list", 8, ""), stale)
 	t.accept(on("list", 7, ""), stale)
 	t.append(on("list", 6, "bill"), replayed) // does not lower the fence
 	t.append(on("list", 7, "another"), stale)
-	t.appendStrict(on("list", 10, "bill"), replayed)
+	t.append(on("list", 10, "bill"), replayed)
 	t.append(on("list", 9, ""), stale)
 	t.append(on("list", 10, "another"), written)
 }
@@ -349,10 +332,9 @@ func testKeysArePerResource(t *fixture) {
 // Identical writes without an idempotency key are not deduplicated.
 func testEmptyKey(t *fixture) {
 	for range 3 {
-		t.step(call{method: appendAny, write: on("list", 5, ""), entry: "the same"}, written)
+		t.step(call{method: appendEntry, write: on("list", 5, ""), entry: "the same"}, written)
 	}
-	t.step(call{method: appendStrict, write: on("list", 6, ""), entry: "the same"}, written)
-	t.step(call{method: appendStrict, write: on("list", 6, ""), entry: "the same"}, stale)
+	t.step(call{method: appendEntry, write: on("list", 6, ""), entry: "the same"}, written)
 }
 
 // Modifying a returned receipt must not affect later replays.
@@ -364,47 +346,43 @@ func testReceiptIsCopied(t *fixture) {
 }
 
 func testRollback(t *fixture) {
-	t.fail(appendAny, on("list", 9, ""), failed)
-	t.fail(appendStrict, on("list", 9, ""), failed)
+	t.fail(on("list", 9, ""), failed)
 	t.append(on("list", 5, ""), written) // the fence was not raised to 9
-	t.fail(appendAny, on("list", 7, ""), failed)
+	t.fail(on("list", 7, ""), failed)
 	t.append(on("list", 6, ""), written)
-	t.fail(appendAny, on("list", 6, ""), failed)
-	t.fail(appendStrict, on("list", 8, ""), failed)
-	t.appendStrict(on("list", 8, ""), written) // a failed write has not used up its token
-	t.fail(appendAny, on("list", 7, ""), stale)
-	t.fail(appendStrict, on("list", 8, ""), stale)
+	t.fail(on("list", 6, ""), failed)
+	t.fail(on("list", 8, ""), failed)
+	t.append(on("list", 8, ""), written)
+	t.fail(on("list", 7, ""), stale)
 }
 
 func testRollbackDiscardsKey(t *fixture) {
-	t.fail(appendAny, on("list", 9, "bill"), failed)
-	t.fail(appendAny, on("list", 9, "bill"), failed)
+	t.fail(on("list", 9, "bill"), failed)
+	t.fail(on("list", 9, "bill"), failed)
 	t.append(on("list", 5, "bill"), written)
 	t.append(on("list", 9, "bill"), replayed)
-	t.fail(appendStrict, on("list", 11, "another"), failed)
+	t.fail(on("list", 11, "another"), failed)
 	t.append(on("list", 10, "another"), written)
-	t.appendStrict(on("list", 11, "another"), replayed)
+	t.append(on("list", 11, "another"), replayed)
 }
 
 func testFailedWriteKeepsFence(t *fixture) {
-	t.fail(appendAny, on("list", 5, ""), failed)
+	t.fail(on("list", 5, ""), failed)
 	t.append(on("list", 4, ""), stale)
-	t.appendStrict(on("list", 5, ""), stale) // a failed write has used up its token
 	t.append(on("list", 5, ""), written)
-	t.fail(appendStrict, on("list", 7, ""), failed)
+	t.fail(on("list", 7, ""), failed)
 	t.accept(on("list", 6, ""), stale)
-	t.fail(appendStrict, on("list", 7, ""), stale)
-	t.fail(appendAny, on("list", 6, ""), stale)
+	t.fail(on("list", 6, ""), stale)
 	t.append(on("list", 7, ""), written)
 }
 
 // A guard that cannot roll back may run or reject the retry of a failed
 // operation, but must not replay it as a success.
 func testFailedWriteIsNotReplayed(t *fixture) {
-	t.fail(appendAny, on("list", 5, "bill"), failed)
+	t.fail(on("list", 5, "bill"), failed)
 	for range 3 {
 		before := t.entries("list")
-		c := t.call(call{method: appendAny, write: on("list", 5, "bill"), entry: t.newEntry()})
+		c := t.call(call{method: appendEntry, write: on("list", 5, "bill"), entry: t.newEntry()})
 		after := t.entries("list")
 		switch c.observed().effect {
 		case written:
@@ -431,11 +409,10 @@ func testReopenKeepsFences(t *fixture) {
 	if t.opts.KeepsFenceOfFailedWrite {
 		failedFirst = []effect{stale, written}
 	}
-	t.fail(appendAny, on("third list", 3, ""), failed)
+	t.fail(on("third list", 3, ""), failed)
 	t.restart()
 	t.checkAll()
 	t.append(on("list", 4, ""), stale)
-	t.appendStrict(on("list", 5, ""), stale)
 	t.append(on("list", 5, ""), written)
 	t.append(on("another list", 8, ""), stale)
 	t.append(on("another list", 9, ""), written)
@@ -446,21 +423,21 @@ func testReopenKeepsFences(t *fixture) {
 	t.restart()
 	t.checkAll()
 	t.accept(on("list", 4, ""), stale)
-	t.appendStrict(on("list", 6, ""), written)
+	t.append(on("list", 6, ""), written)
 }
 
 func testReopenKeepsKeys(t *fixture) {
 	t.append(on("list", 5, "bill"), written)
-	t.appendStrict(on("list", 6, "strict"), written)
+	t.append(on("list", 6, "another"), written)
 	t.append(on("list", 5, "rejected"), stale)
 	t.append(on("list", 8, "bill"), replayed)
 	t.restart()
 	t.append(on("list", 5, "bill"), replayed)
 	t.append(on("list", 7, ""), stale) // the replay raised the fence to 8
 	t.append(on("list", 8, "rejected"), written)
-	t.appendStrict(on("list", 8, "strict"), replayed)
+	t.append(on("list", 8, "another"), replayed)
 	t.restart()
 	t.append(on("list", 1, "rejected"), replayed)
-	t.append(on("list", 9, "strict"), replayed)
+	t.append(on("list", 9, "another"), replayed)
 	t.append(on("list", 8, ""), stale)
 }

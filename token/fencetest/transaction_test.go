@@ -44,7 +44,7 @@ func transactFake(ctx context.Context, guard Guard, _ Form, w token.Write, fn fu
 		time.Sleep(10 * time.Millisecond)
 		g.mu.Lock()
 	}
-	if err := g.check(appendAny, w); err != nil {
+	if err := g.check(w); err != nil {
 		return token.Receipt{}, err
 	}
 	g.fences[w.Resource] = w.Token
@@ -61,7 +61,7 @@ func transactFake(ctx context.Context, guard Guard, _ Form, w token.Write, fn fu
 	if _, ok := g.receipts[key]; ok && g.bug != checksOnlyAtBegin {
 		return token.Receipt{Replayed: true}, nil
 	}
-	if err := g.check(appendAny, w); err != nil && g.bug != checksOnlyAtBegin {
+	if err := g.check(w); err != nil && g.bug != checksOnlyAtBegin {
 		return token.Receipt{}, err
 	}
 	maps.Copy(g.lists, tx.created)

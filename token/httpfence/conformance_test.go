@@ -68,10 +68,7 @@ type listService struct {
 	checked atomic.Pointer[func()]
 }
 
-const (
-	entryHeader  = "Test-Entry"
-	strictHeader = "Test-Strict"
-)
+const entryHeader = "Test-Entry"
 
 func resourceOf(r *http.Request) (string, error) { return r.URL.Query().Get("list"), nil }
 
@@ -120,15 +117,7 @@ func serveLists(t *testing.T, store httpfence.Store, service *listService) *guar
 		Resource: resourceOf, MaxWaiters: 1000, MaxRequests: 1000,
 	})
 	require.NoError(t, err)
-	normal := guard.Wrap(service)
-	strict := guard.WrapStrict(service)
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get(strictHeader) != "" {
-			strict.ServeHTTP(w, r)
-			return
-		}
-		normal.ServeHTTP(w, r)
-	}))
+	server := httptest.NewServer(guard.Wrap(service))
 	t.Cleanup(server.Close)
 	return &guardedLists{lists: service, store: store, guard: guard, server: server, client: server.Client().Transport}
 }
@@ -146,21 +135,9 @@ func (g *guardedLists) request(ctx context.Context, method string, w token.Write
 
 // Append implements fencetest.Guard.
 func (g *guardedLists) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return g.append(ctx, w, entry, nil)
-}
-
-// AppendStrict implements fencetest.Guard.
-func (g *guardedLists) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return g.append(ctx, w, entry, http.Header{strictHeader: {"1"}})
-}
-
-func (g *guardedLists) append(ctx context.Context, w token.Write, entry string, header http.Header) (token.Receipt, error) {
 	req, err := g.request(ctx, http.MethodPost, w)
 	if err != nil {
 		return token.Receipt{}, err
-	}
-	for name, values := range header {
-		req.Header[name] = values
 	}
 	req.Header.Set(entryHeader, url.QueryEscape(entry))
 	return g.send(req, w, false)

@@ -193,22 +193,10 @@ func New(store Store, cfg Config) (*Guard, error) {
 // Wrap returns a handler that passes a write to next only if its token is at
 // least the resource's fence. See the package documentation for details. Handlers
 // that modify the same resources must be wrapped by the same Guard.
-func (g *Guard) Wrap(next http.Handler) http.Handler { return g.wrap(next, token.Write.CheckFence) }
-
-// WrapStrict is like [Guard.Wrap] but also rejects a write whose token equals the
-// fence, which allows one write per lease. A read under an exclusive lease also
-// raises the fence, so a later write with that token is rejected.
-func (g *Guard) WrapStrict(next http.Handler) http.Handler {
-	return g.wrap(next, token.Write.CheckFenceStrict)
-}
-
-// fenceCheck is token.Write.CheckFence or token.Write.CheckFenceStrict.
-type fenceCheck func(w token.Write, highest token.Token) error
-
-func (g *Guard) wrap(next http.Handler, check fenceCheck) http.Handler {
+func (g *Guard) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r = protectHeaders(r)
-		x := &exchange{Guard: g, next: next, check: check}
+		x := &exchange{Guard: g, next: next}
 		if x.serve(w, r) {
 			next.ServeHTTP(w, r)
 		}
@@ -239,13 +227,13 @@ func (g *Guard) Accept(ctx context.Context, lease token.Lease) error {
 		return unavailable(ctx, err)
 	}
 	defer unlock()
-	return g.accept(ctx, w, token.Write.CheckFence)
+	return g.accept(ctx, w)
 }
 
 // accept checks w.Token and raises the fence. It returns a *token.StaleError or a
 // rejectedTokenError, or the result of unavailable. The resource must be locked.
-func (g *Guard) accept(ctx context.Context, w token.Write, check fenceCheck) error {
-	saved, err := g.checkToken(ctx, w, check)
+func (g *Guard) accept(ctx context.Context, w token.Write) error {
+	saved, err := g.checkToken(ctx, w)
 	if err != nil || saved {
 		return err
 	}
@@ -263,12 +251,12 @@ func (g *Guard) accept(ctx context.Context, w token.Write, check fenceCheck) err
 //
 // A token that equals the floor is not. If its holder wrote without a fence of its own, the next
 // pruning of another resource would make the token stale.
-func (g *Guard) checkToken(ctx context.Context, w token.Write, check fenceCheck) (saved bool, err error) {
+func (g *Guard) checkToken(ctx context.Context, w token.Write) (saved bool, err error) {
 	highest, found, err := g.store.Load(ctx, w.Resource)
 	if err != nil {
 		return false, unavailable(ctx, err)
 	}
-	if err := check(w, highest); err != nil {
+	if err := w.CheckFence(highest); err != nil {
 		var stale *token.StaleError
 		if errors.As(err, &stale) {
 			stale.Pruned = !found

@@ -198,7 +198,7 @@ func decodeProblem(body []byte) (p *Problem, foreign bool, err error) {
 	switch {
 	case p.kind.name == "":
 		return nil, false, fmt.Errorf("unknown problem type %.64q", name)
-	case name == kindStale.name && (!p.Given.Valid() || !p.Highest.Valid() || p.Given > p.Highest):
+	case name == kindStale.name && (!p.Given.Valid() || !p.Highest.Valid() || p.Given >= p.Highest):
 		return nil, false, fmt.Errorf("problem %s with given %s and highest %s", name, p.Given, p.Highest)
 	}
 	return p, false, nil

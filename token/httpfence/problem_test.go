@@ -136,6 +136,7 @@ func TestError_MalformedProblem(t *testing.T) {
 		"truncated":         document(`stale-token","given":"3`),
 		"unknown type":      document(`other"}`),
 		"missing tokens":    document(`stale-token"}`),
+		"token at fence":    document(`stale-token","given":"8","highest":"8"}`),
 		"token above fence": document(`stale-token","given":"9","highest":"8"}`),
 		"invalid token":     document(`stale-token","given":"9","highest":"18446744073709551615"}`),
 		"too long":          document(`busy","detail":"`) + strings.Repeat("x", 64<<10) + `"}`,

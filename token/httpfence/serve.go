@@ -22,8 +22,7 @@ import (
 // clients, so only that part may keep other requests out.
 type exchange struct {
 	*Guard
-	next  http.Handler
-	check fenceCheck
+	next http.Handler
 
 	client      *clientWriter
 	waiting     context.Context // the request's context, also canceled if the budget reclaims it
@@ -152,7 +151,7 @@ func (x *exchange) serveRead(w http.ResponseWriter, r *http.Request, write token
 		return problem
 	}
 	defer unlock()
-	if err := x.accept(r.Context(), write, token.Write.CheckFence); err != nil {
+	if err := x.accept(r.Context(), write); err != nil {
 		return x.reject(write, err)
 	}
 	w.Header().Set(TokenHeader, write.Token.String())
@@ -177,7 +176,7 @@ func (x *exchange) serveShared(w http.ResponseWriter, r *http.Request, read toke
 		return problem
 	}
 	defer unlock()
-	if _, err := x.checkToken(r.Context(), read, token.Write.CheckFence); err != nil {
+	if _, err := x.checkToken(r.Context(), read); err != nil {
 		return x.reject(read, err)
 	}
 	x.run(r.Context(), r, read.Token, body)
@@ -198,7 +197,7 @@ func (x *exchange) serveWrite(w http.ResponseWriter, r *http.Request, write toke
 	// Save the fence before the handler runs, because its effects cannot be rolled back. If the
 	// process crashed after the handler but before the save, the restarted guard would accept an
 	// older token.
-	if err := x.accept(r.Context(), write, x.check); err != nil {
+	if err := x.accept(r.Context(), write); err != nil {
 		return x.reject(write, err)
 	}
 	// Do not cancel a write when its client disconnects. The handler could stop halfway. A handler

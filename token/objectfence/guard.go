@@ -253,22 +253,6 @@ var errSuperseded = errors.New("pointer superseded")
 // may remain; see [Guard.DeleteUnreferenced].
 func (g *Guard) Do(
 	ctx context.Context, lease token.Lease, change func(ctx context.Context, old []byte) (Update, error),
-) (token.Receipt, error) {
-	return g.write(ctx, lease, token.Write.CheckFence, change)
-}
-
-// DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which
-// allows one write per lease. It therefore also rejects a token that was already
-// passed to [Guard.Accept].
-func (g *Guard) DoStrict(
-	ctx context.Context, lease token.Lease, change func(ctx context.Context, old []byte) (Update, error),
-) (token.Receipt, error) {
-	return g.write(ctx, lease, token.Write.CheckFenceStrict, change)
-}
-
-func (g *Guard) write(
-	ctx context.Context, lease token.Lease, check func(w token.Write, highest token.Token) error,
-	change func(ctx context.Context, old []byte) (Update, error),
 ) (receipt token.Receipt, err error) {
 	w, err := guard.SingleWrite(lease)
 	if err != nil {
@@ -285,7 +269,7 @@ func (g *Guard) write(
 				return raise(cur, w), nil
 			}
 		}
-		if err := check(w, cur.Token); err != nil {
+		if err := w.CheckFence(cur.Token); err != nil {
 			return nil, err
 		}
 		next, value, err := g.prepare(ctx, cur, w, change)

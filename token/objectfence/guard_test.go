@@ -170,7 +170,7 @@ func TestGuard_NoOpDoesNotWrite(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, g.Accept(ctx, token.Write{Resource: "r", Token: 5}))
 	require.ErrorIs(t, g.Accept(ctx, token.Write{Resource: "r", Token: 4}), token.ErrStale)
-	_, err = g.DoStrict(ctx, token.Write{Resource: "r", Token: 5}, mustNotRun(t))
+	_, err = g.Do(ctx, token.Write{Resource: "r", Token: 4}, mustNotRun(t))
 	require.ErrorIs(t, err, token.ErrStale)
 	require.Equal(t, puts, store.puts)
 }

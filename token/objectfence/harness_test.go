@@ -62,10 +62,6 @@ func (g listGuard) Append(ctx context.Context, w token.Write, entry string) (tok
 	return g.Do(ctx, w, add(entry))
 }
 
-func (g listGuard) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return g.DoStrict(ctx, w, add(entry))
-}
-
 func (g listGuard) Accept(ctx context.Context, w token.Write) error { return g.Guard.Accept(ctx, w) }
 
 func add(entry string) func(context.Context, []byte) (Update, error) {

@@ -16,6 +16,9 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
+// errNeedsUpload reports that a Put is accepted but has no pending version.
+var errNeedsUpload = errors.New("no pending version")
+
 // Put atomically replaces the content of the lease's key with body, raises the fence to its token,
 // and records its idempotency key if it has one. The receipt's Value is the hex SHA-256 hash of the
 // content. If the key is already recorded, Put raises the fence if necessary and returns the
@@ -29,22 +32,7 @@ import (
 // during the upload, [Guard.DeleteUnreferenced] may consider the upload abandoned.
 // Put then copies it to a new version, or returns [ErrUploadDeleted] if it is gone.
 // Its other errors are those of [Guard.Do] and of body.
-func (g *Guard) Put(ctx context.Context, lease token.Lease, body io.Reader) (token.Receipt, error) {
-	return g.put(ctx, lease, token.Write.CheckFence, body)
-}
-
-// PutStrict is like [Guard.Put] but also rejects a token equal to the fence, like
-// [Guard.DoStrict].
-func (g *Guard) PutStrict(ctx context.Context, lease token.Lease, body io.Reader) (token.Receipt, error) {
-	return g.put(ctx, lease, token.Write.CheckFenceStrict, body)
-}
-
-// errNeedsUpload reports that a Put is accepted but has no pending version.
-var errNeedsUpload = errors.New("no pending version")
-
-func (g *Guard) put(
-	ctx context.Context, lease token.Lease, check func(w token.Write, highest token.Token) error, body io.Reader,
-) (receipt token.Receipt, err error) {
+func (g *Guard) Put(ctx context.Context, lease token.Lease, body io.Reader) (receipt token.Receipt, err error) {
 	w, err := guard.SingleWrite(lease)
 	if err != nil {
 		return token.Receipt{}, err
@@ -65,7 +53,7 @@ func (g *Guard) put(
 			if found {
 				return raise(cur, w), nil
 			}
-			if err := check(w, cur.Token); err != nil {
+			if err := w.CheckFence(cur.Token); err != nil {
 				return nil, err
 			}
 			if !cur.isPending(v.Name) {
@@ -91,7 +79,7 @@ func (g *Guard) put(
 			// the token again, so that the caller learns the real cause.
 			cur, readErr := g.read(ctx, w.Resource)
 			if readErr == nil {
-				err = errors.Join(err, check(w, cur.Token))
+				err = errors.Join(err, w.CheckFence(cur.Token))
 			}
 			return token.Receipt{}, fmt.Errorf("write version of %.64q: %w", w.Resource, err)
 		}

@@ -30,7 +30,7 @@ func TestPut_TokensAndKeys(t *testing.T) {
 	_, err = g.Open(ctx, "r")
 	require.ErrorIs(t, err, ErrNotFound)
 
-	receipt, err := g.PutStrict(ctx, w, strings.NewReader("new"))
+	receipt, err := g.Put(ctx, w, strings.NewReader("new"))
 	require.NoError(t, err)
 	require.Equal(t, token.Receipt{Token: 5, Value: []byte(sumOf([]byte("new")))}, receipt)
 
@@ -43,8 +43,6 @@ func TestPut_TokensAndKeys(t *testing.T) {
 	_, err = g.Put(ctx, token.Write{Resource: "r", Token: 5}, failing)
 	require.ErrorAs(t, err, new(*token.StaleError))
 	require.NotErrorIs(t, err, errLost)
-	_, err = g.PutStrict(ctx, token.Write{Resource: "r", Token: 6}, failing)
-	require.ErrorIs(t, err, token.ErrStale)
 
 	r, err := g.Open(ctx, "r")
 	require.NoError(t, err)

@@ -30,6 +30,10 @@ import (
 //
 // The caller must retry serialization failures. After a connection error the
 // outcome is unknown, so retry only if the statement is idempotent.
+//
+// With last_fence < $3 as the condition, each lease can write the row only once. Raising the fence
+// before a read would use up that write. A retry is then always safe, but its ErrNotWritten may
+// also mean that an earlier attempt was applied.
 func RequireRowsAffected(result sql.Result, err error) error {
 	if err != nil {
 		return err

@@ -70,11 +70,18 @@ const refreshInterval = time.Second
 // with a single transaction, Do is cheaper.
 //
 // SQLite has only one writer at a time, so there DoConcurrent is the same as Do.
-func (g *Guard[Tx]) DoConcurrent(
+func (g *Guard[Tx]) DoConcurrent(ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) error) error {
+	_, err := g.DoConcurrentWithReceipt(ctx, lease, withEmptyValue(fn))
+	return err
+}
+
+// DoConcurrentWithReceipt is like [Guard.DoConcurrent], but returns a receipt as
+// [Guard.DoWithReceipt] does.
+func (g *Guard[Tx]) DoConcurrentWithReceipt(
 	ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) ([]byte, error),
 ) (token.Receipt, error) {
 	if g.dialect == SQLite {
-		return g.Do(ctx, lease, fn)
+		return g.DoWithReceipt(ctx, lease, fn)
 	}
 	var successorSeen bool
 	return g.write(ctx, lease, fn, func(writes []token.Write) (receipt token.Receipt, err error) {
@@ -136,7 +143,7 @@ func (g *Guard[Tx]) ensureRegistered(ctx context.Context, writes []token.Write) 
 
 func (g *Guard[Tx]) register(ctx context.Context, tx Conn, writes []token.Write) error {
 	for _, w := range writes {
-		previous, err := raiseChecked(ctx, g.database, tx, w, token.Write.CheckFence)
+		previous, err := raiseChecked(ctx, g.database, tx, w)
 		if err != nil {
 			return err
 		}

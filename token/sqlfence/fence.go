@@ -76,7 +76,7 @@ func fenceCallerTx(ctx context.Context, tx Conn, d Dialect, lease token.Lease) e
 	if err := db.checkActive(ctx, tx); err != nil {
 		return err
 	}
-	err = raiseBeforeReads(ctx, db, tx, writes, token.Write.CheckFence)
+	err = raiseBeforeReads(ctx, db, tx, writes)
 	if !errors.Is(err, errOldSnapshot) {
 		return err
 	}
@@ -120,7 +120,7 @@ func raiseUnlessCurrent(ctx context.Context, db database, tx Conn, writes []toke
 			return err
 		}
 		if current.highest != w.Token || current.registeredByOther(w) {
-			return raiseAlone(ctx, db, tx, writes, token.Write.CheckFence)
+			return raiseAlone(ctx, db, tx, writes)
 		}
 	}
 	return nil
@@ -172,11 +172,8 @@ func loadFence(ctx context.Context, db database, c Conn, resource string) (fence
 	return current, err
 }
 
-// A rule is token.Write.CheckFence or token.Write.CheckFenceStrict.
-type rule func(w token.Write, highest token.Token) error
-
-func (f fence) check(w token.Write, r rule) error {
-	err := r(w, f.highest)
+func (f fence) check(w token.Write) error {
+	err := w.CheckFence(f.highest)
 	var stale *token.StaleError
 	if errors.As(err, &stale) {
 		stale.Pruned = f.isFloor
@@ -191,7 +188,16 @@ func (f fence) registeredByOther(w token.Write) bool {
 // raiseChecked raises the fence of w, and checks w against its previous value. After an error, tx
 // must not commit. The caller must also deal with the previous holder's registration, as
 // raiseAlone, raiseBeforeReads and register do.
-func raiseChecked(ctx context.Context, db database, tx Conn, w token.Write, r rule) (fence, error) {
+func raiseChecked(ctx context.Context, db database, tx Conn, w token.Write) (fence, error) {
+	previous, err := raiseUnchecked(ctx, db, tx, w)
+	if err != nil {
+		return fence{}, err
+	}
+	return previous, previous.check(w)
+}
+
+// raiseUnchecked locks and raises the fence of w, and returns its previous value.
+func raiseUnchecked(ctx context.Context, db database, tx Conn, w token.Write) (fence, error) {
 	previous, err := db.raise(ctx, tx, w)
 	if sqlState(err) == postgresSerializationFailure || mysqlNumber(err) == mysqlRecordChanged {
 		err = fmt.Errorf("%w: %w", errOldSnapshot, err)
@@ -199,13 +205,13 @@ func raiseChecked(ctx context.Context, db database, tx Conn, w token.Write, r ru
 	if err != nil {
 		return fence{}, fmt.Errorf("sqlfence: raise fence of %.64q: %w", w.Resource, wrapLockTimeout(err))
 	}
-	return previous, previous.check(w, r)
+	return previous, nil
 }
 
 // raiseAlone raises the fences in a transaction that reads no application data.
-func raiseAlone(ctx context.Context, db database, tx Conn, writes []token.Write, r rule) error {
+func raiseAlone(ctx context.Context, db database, tx Conn, writes []token.Write) error {
 	for _, w := range writes {
-		previous, err := raiseChecked(ctx, db, tx, w, r)
+		previous, err := raiseChecked(ctx, db, tx, w)
 		if err != nil {
 			return err
 		}
@@ -221,9 +227,9 @@ func raiseAlone(ctx context.Context, db database, tx Conn, writes []token.Write,
 // raiseBeforeReads raises the fences in a transaction that goes on to read application data. If
 // those reads could miss a concurrent transaction of the previous holder, it returns
 // errPredecessorRegistered.
-func raiseBeforeReads(ctx context.Context, db database, tx Conn, writes []token.Write, r rule) error {
+func raiseBeforeReads(ctx context.Context, db database, tx Conn, writes []token.Write) error {
 	for _, w := range writes {
-		previous, err := raiseChecked(ctx, db, tx, w, r)
+		previous, err := raiseChecked(ctx, db, tx, w)
 		if err != nil {
 			return err
 		}

@@ -125,10 +125,10 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // another transaction holds the fence, until ctx is done. See [Guard.DoConcurrent] for calls that
 // do not. If you have only a token, pass a [token.Write].
 //
-// The receipt holds the token of the first key and the value returned by fn. If lease has an
-// idempotency key ([token.WithIdempotencyKey]), the receipt is recorded for each lock key. If one
-// of them has it already, Do raises the fence if necessary and returns that receipt without calling
-// fn, even for a stale token.
+// If lease has an idempotency key ([token.WithIdempotencyKey]), a receipt with an empty value is
+// recorded for each lock key. If one of them has a receipt already, Do raises the fence if
+// necessary and returns nil without calling fn, even for a stale token. To tell the two cases
+// apart, or to record a result, use [Guard.DoWithReceipt].
 //
 // The function fn must write only through tx, return every error from it, and
 // neither commit nor roll back. On MySQL it must not run DDL, which commits. It
@@ -137,8 +137,7 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 //
 // Besides errors from fn, the database and ctx (including its cause), Do returns:
 //   - a [*token.StaleError] if the token is below the fence;
-//   - [token.ErrInvalid] if lease is shared or of a semaphore, another argument is invalid, or
-//     the value is over [MaxValueBytes];
+//   - [token.ErrInvalid] if lease is shared or of a semaphore, or another argument is invalid;
 //   - [token.ErrUnknownOutcome] if the result of the commit is unknown;
 //   - [ErrContended], [ErrCorrupt] or [ErrTxDone].
 //
@@ -148,19 +147,55 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 //
 // Do runs up to two statements more than [Fence]. An idempotency key adds two for each lock key, or
 // three on MySQL.
-func (g *Guard[Tx]) Do(
-	ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) ([]byte, error),
-) (token.Receipt, error) {
-	return g.do(ctx, lease, token.Write.CheckFence, fn)
+func (g *Guard[Tx]) Do(ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) error) error {
+	_, err := g.DoWithReceipt(ctx, lease, withEmptyValue(fn))
+	return err
 }
 
-// DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which allows one write
-// per lease. A failed write does not use up its token, unless the raise was committed first, as
-// described for Do.
-func (g *Guard[Tx]) DoStrict(
+// withEmptyValue adapts a write function that has no result. A nil function stays nil, so that
+// Guard.write rejects it.
+func withEmptyValue[Tx any](fn func(context.Context, Tx) error) func(context.Context, Tx) ([]byte, error) {
+	if fn == nil {
+		return nil
+	}
+	return func(ctx context.Context, tx Tx) ([]byte, error) { return nil, fn(ctx, tx) }
+}
+
+// starvedAttempts is the number of conflicts on the fence after which Do commits the raise alone;
+// see errOldSnapshot. They take about 0.6 s of backoff. A burst of writers ends sooner, and then
+// the raise and the write still commit together.
+const starvedAttempts = 12
+
+// DoWithReceipt is like [Guard.Do], but returns a receipt, which holds the token of the first key
+// and the value returned by fn. If lease has an idempotency key, the value is recorded too, and a
+// later call with that key returns the original receipt, with Replayed set.
+//
+// If the value is over [MaxValueBytes], DoWithReceipt rolls back and returns [token.ErrInvalid].
+func (g *Guard[Tx]) DoWithReceipt(
 	ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) ([]byte, error),
 ) (token.Receipt, error) {
-	return g.do(ctx, lease, token.Write.CheckFenceStrict, fn)
+	conflicts := 0
+	return g.write(ctx, lease, fn, func(writes []token.Write) (token.Receipt, error) {
+		// Ordinarily, the raise and the write commit together.
+		receipt, raised, err := g.raiseAndApply(ctx, writes, fn)
+		if raised || !errors.Is(err, errOldSnapshot) {
+			return receipt, err
+		}
+		conflicts++
+		starved := conflicts >= min(starvedAttempts, g.maxAttempts)
+		if !starved && !errors.Is(err, errPredecessorRegistered) {
+			return token.Receipt{}, err
+		}
+
+		// A retry would fail in the same way, so stop the previous holder first.
+		err = g.ownTransaction(ctx, func(tx Conn) error { return raiseAlone(ctx, g.database, tx, writes) })
+		if err != nil {
+			return token.Receipt{}, err
+		}
+		conflicts = 0
+		receipt, _, err = g.raiseAndApply(ctx, writes, fn)
+		return receipt, err
+	})
 }
 
 // Accept raises the fences of lease without writing application data. A new holder calls it before
@@ -172,7 +207,7 @@ func (g *Guard[Tx]) Accept(ctx context.Context, lease token.Lease) error {
 		return err
 	}
 	return g.retryOwnTransaction(ctx, func(tx Conn) error {
-		return raiseAlone(ctx, g.database, tx, writes, token.Write.CheckFence)
+		return raiseAlone(ctx, g.database, tx, writes)
 	})
 }
 
@@ -185,11 +220,19 @@ func (g *Guard[Tx]) ResetFence(ctx context.Context, r token.Reset) error {
 	if err := r.Validate(); err != nil {
 		return err
 	}
-	writes := []token.Write{{Resource: r.Resource, Token: r.To}}
-	unchanged := func(_ token.Write, highest token.Token) error { return r.CheckFence(highest) }
+	w := token.Write{Resource: r.Resource, Token: r.To}
 	return g.retryOwnTransaction(ctx, func(tx Conn) error {
-		if err := raiseAlone(ctx, g.database, tx, writes, unchanged); err != nil {
+		previous, err := raiseUnchecked(ctx, g.database, tx, w)
+		if err != nil {
 			return err
+		}
+		if err := r.CheckFence(previous.highest); err != nil {
+			return err
+		}
+		if previous.registeredByOther(w) {
+			if err := unregister(ctx, g.database, tx, r.Resource); err != nil {
+				return err
+			}
 		}
 		if _, err := tx.Exec(ctx, g.queries.resetFence, int64(r.To), r.Resource); err != nil {
 			return fmt.Errorf("sqlfence: reset fence: %w", err)
@@ -239,7 +282,7 @@ func (g *Guard[Tx]) checkFences(ctx context.Context, c Conn, reads []token.Write
 		if err != nil {
 			return err
 		}
-		if err := current.check(read, token.Write.CheckFence); err != nil {
+		if err := current.check(read); err != nil {
 			return err
 		}
 	}
@@ -282,46 +325,12 @@ func (g *Guard[Tx]) Receipt(
 	return receipt, found, err
 }
 
-// starvedAttempts is the number of conflicts on the fence after which Do commits the raise alone;
-// see errOldSnapshot. They take about 0.6 s of backoff. A burst of writers ends sooner, and then
-// the raise and the write still commit together.
-const starvedAttempts = 12
-
-// do implements Do and DoStrict.
-func (g *Guard[Tx]) do(
-	ctx context.Context, lease token.Lease, r rule, fn func(context.Context, Tx) ([]byte, error),
-) (token.Receipt, error) {
-	conflicts := 0
-	return g.write(ctx, lease, fn, func(writes []token.Write) (token.Receipt, error) {
-		// Ordinarily, the raise and the write commit together.
-		receipt, raised, err := g.raiseAndApply(ctx, writes, r, fn)
-		if raised || !errors.Is(err, errOldSnapshot) {
-			return receipt, err
-		}
-		conflicts++
-		starved := conflicts >= min(starvedAttempts, g.maxAttempts)
-		if !starved && !errors.Is(err, errPredecessorRegistered) {
-			return token.Receipt{}, err
-		}
-
-		// A retry would fail in the same way, so stop the previous holder first.
-		err = g.ownTransaction(ctx, func(tx Conn) error { return raiseAlone(ctx, g.database, tx, writes, r) })
-		if err != nil {
-			return token.Receipt{}, err
-		}
-		conflicts = 0
-		r = token.Write.CheckFence // the strict rule has passed, and would now reject our own raise
-		receipt, _, err = g.raiseAndApply(ctx, writes, r, fn)
-		return receipt, err
-	})
-}
-
 // raiseAndApply runs one transaction of Do. It reports whether that got past the raise.
 func (g *Guard[Tx]) raiseAndApply(
-	ctx context.Context, writes []token.Write, r rule, fn func(context.Context, Tx) ([]byte, error),
+	ctx context.Context, writes []token.Write, fn func(context.Context, Tx) ([]byte, error),
 ) (receipt token.Receipt, raised bool, err error) {
 	err = g.transaction(ctx, g.isolation, func(native Tx, tx Conn) error {
-		if err := raiseBeforeReads(ctx, g.database, tx, writes, r); err != nil {
+		if err := raiseBeforeReads(ctx, g.database, tx, writes); err != nil {
 			return err
 		}
 		raised = true

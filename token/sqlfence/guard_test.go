@@ -89,7 +89,7 @@ func TestGuard_InvalidArguments(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
 	f.before = func(statement string) error { panic("unexpected statement: " + statement) }
 	ctx := context.Background()
-	_, err := g.Do(ctx, write(5, ""), nil)
+	_, err := g.DoWithReceipt(ctx, write(5, ""), nil)
 	require.ErrorIs(t, err, token.ErrInvalid)
 	require.ErrorContains(t, err, `nil function for resource "document"`)
 	err = g.Accept(ctx, write(5, "export"))
@@ -108,7 +108,7 @@ func TestDo_SetsIdleTimeout(t *testing.T) {
 	for set, want := range map[time.Duration]string{0: "30000ms", time.Minute: "60000ms"} {
 		f, g := fakeGuard(t, Config{IdleTimeout: set})
 		for range 2 {
-			_, err := g.Do(context.Background(), write(5, ""), writes("text", ""))
+			_, err := g.DoWithReceipt(context.Background(), write(5, ""), writes("text", ""))
 			require.NoError(t, err)
 			require.Equal(t, want, f.limit)
 			f.limit = nil
@@ -137,7 +137,7 @@ func TestDo_RollsBackOnError(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f, g := fakeGuard(t, Config{})
-			_, err := g.Do(ctx, write(5, "export"), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+			_, err := g.DoWithReceipt(ctx, write(5, "export"), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 				_, err := writes("text", "")(ctx, tx)
 				require.NoError(t, err)
 				return tc.fn(ctx, tx)
@@ -161,7 +161,7 @@ func TestDo_LongestValue(t *testing.T) {
 	_, g := fakeGuard(t, Config{})
 	longest := strings.Repeat("v", 65536)
 	for _, replayed := range []bool{false, true} {
-		receipt, err := g.Do(context.Background(), write(5, "export"), writes("text", longest))
+		receipt, err := g.DoWithReceipt(context.Background(), write(5, "export"), writes("text", longest))
 		require.NoError(t, err)
 		require.Equal(t, token.Receipt{Token: 5, Value: []byte(longest), Replayed: replayed}, receipt)
 	}
@@ -170,7 +170,7 @@ func TestDo_LongestValue(t *testing.T) {
 func TestDo_EmptyValueIsNil(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
 	for _, replayed := range []bool{false, true} {
-		receipt, err := g.Do(context.Background(), write(5, "export"), writes("text", ""))
+		receipt, err := g.DoWithReceipt(context.Background(), write(5, "export"), writes("text", ""))
 		require.NoError(t, err)
 		require.Equal(t, token.Receipt{Token: 5, Replayed: replayed}, receipt)
 	}
@@ -183,7 +183,7 @@ func TestDo_RollsBackOnPanic(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			defer func() { _ = recover() }()
-			_, _ = g.Do(context.Background(), write(5, "export"), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+			_, _ = g.DoWithReceipt(context.Background(), write(5, "export"), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 				_, err := writes("text", "")(ctx, tx)
 				exit()
 				return nil, err
@@ -197,7 +197,7 @@ func TestDo_RollsBackOnPanic(t *testing.T) {
 		require.Empty(t, f.committed.data)
 		require.Empty(t, f.committed.fences)
 	}
-	_, err := g.Do(context.Background(), write(5, "export"), writes("text", ""))
+	_, err := g.DoWithReceipt(context.Background(), write(5, "export"), writes("text", ""))
 	require.NoError(t, err)
 }
 
@@ -210,9 +210,9 @@ func TestDo_DetectsCommitByFunction(t *testing.T) {
 		},
 	} {
 		f, g := fakeGuard(t, Config{})
-		_, err := g.Do(context.Background(), write(5, ""), writes("before", ""))
+		_, err := g.DoWithReceipt(context.Background(), write(5, ""), writes("before", ""))
 		require.NoError(t, err)
-		_, err = g.Do(context.Background(), write(6, "export"), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+		_, err = g.DoWithReceipt(context.Background(), write(6, "export"), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			return nil, end(ctx, tx)
 		})
 		require.ErrorIs(t, err, ErrTxDone, name)
@@ -247,7 +247,7 @@ func TestGuard_CorruptRows(t *testing.T) {
 		f, g := fakeGuard(t, Config{})
 		ctx := context.Background()
 		f.committed.fences["document"] = column
-		_, err := g.Do(ctx, write(5, ""), writes("text", ""))
+		_, err := g.DoWithReceipt(ctx, write(5, ""), writes("text", ""))
 		require.ErrorIs(t, err, ErrCorrupt, name)
 		require.NotErrorIs(t, err, token.ErrInvalid, name)
 		require.ErrorContains(t, err, `fence of resource "document"`, name)
@@ -257,7 +257,7 @@ func TestGuard_CorruptRows(t *testing.T) {
 
 		f.committed.fences["document"] = int64(4)
 		f.committed.operations[[2]string{"document", "export"}] = record{token: column, value: []byte{}}
-		_, err = g.Do(ctx, write(5, "export"), writes("text", ""))
+		_, err = g.DoWithReceipt(ctx, write(5, "export"), writes("text", ""))
 		require.ErrorIs(t, err, ErrCorrupt, name)
 		require.ErrorContains(t, err, `operation "export" of resource "document"`, name)
 		require.Empty(t, f.committed.data, name)

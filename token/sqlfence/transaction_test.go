@@ -63,7 +63,7 @@ func TestDo_FailsAtEveryStatement(t *testing.T) {
 			} else {
 				f.before = hook
 			}
-			receipt, err := g.Do(ctx, write(5, "export"), writes("text", "value"))
+			receipt, err := g.DoWithReceipt(ctx, write(5, "export"), writes("text", "value"))
 			name := fmt.Sprintf("statement %d, after its effect: %v", n, after)
 			if err == nil { // n is past the last statement
 				require.Equal(t, token.Receipt{Token: 5, Value: []byte("value")}, receipt, name)
@@ -78,7 +78,7 @@ func TestDo_FailsAtEveryStatement(t *testing.T) {
 				require.ErrorIs(t, err, token.ErrUnknownOutcome, name)
 			}
 			f.before, f.after = nil, nil
-			receipt, err = g.Do(ctx, write(6, "export"), writes("text", "other"))
+			receipt, err = g.DoWithReceipt(ctx, write(6, "export"), writes("text", "other"))
 			require.NoError(t, err, name)
 			require.Equal(t, done, receipt.Replayed, name)
 			require.Equal(t, []string{"text"}, f.committed.data, "%s: exactly once", name)
@@ -105,11 +105,11 @@ func TestCommit_UnknownOutcome(t *testing.T) {
 			} else {
 				f.before = failOn(commit, err)
 			}
-			_, got := g.Do(context.Background(), write(5, "export"), writes("text", "value"))
+			_, got := g.DoWithReceipt(context.Background(), write(5, "export"), writes("text", "value"))
 			require.ErrorIs(t, got, token.ErrUnknownOutcome, name)
 			require.ErrorIs(t, got, err, name)
 			f.before, f.after = nil, nil
-			receipt, got := g.Do(context.Background(), write(5, "export"), writes("text", "value"))
+			receipt, got := g.DoWithReceipt(context.Background(), write(5, "export"), writes("text", "value"))
 			require.NoError(t, got, name)
 			require.Equal(t, token.Receipt{Token: 5, Value: []byte("value"), Replayed: effect}, receipt, name)
 			require.Equal(t, []string{"text"}, f.committed.data, name)
@@ -121,7 +121,7 @@ func TestCommit_RejectedIsDefinite(t *testing.T) {
 	for _, state := range []stateError{"23503", "P0001", "22003", "44000"} {
 		f, g := fakeGuard(t, Config{})
 		f.before = failOn(commit, state)
-		_, err := g.Do(context.Background(), write(5, "export"), writes("text", ""))
+		_, err := g.DoWithReceipt(context.Background(), write(5, "export"), writes("text", ""))
 		require.ErrorIs(t, err, state)
 		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	}
@@ -137,7 +137,7 @@ func TestCommit_SkippedAfterCancel(t *testing.T) {
 		}
 		return nil
 	}
-	_, err := g.Do(ctx, write(5, "export"), writes("text", ""))
+	_, err := g.DoWithReceipt(ctx, write(5, "export"), writes("text", ""))
 	require.ErrorIs(t, err, context.Canceled)
 	require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	require.NotContains(t, err.Error(), "sent")
@@ -242,7 +242,7 @@ func TestRetry(t *testing.T) {
 				pauses = append(pauses, n)
 				return nil
 			}
-			receipt, err := g.Do(context.Background(), write(5, "export"), writes("text", "value"))
+			receipt, err := g.DoWithReceipt(context.Background(), write(5, "export"), writes("text", "value"))
 			require.NoError(t, err, statement)
 			require.Equal(t, token.Receipt{Token: 5, Value: []byte("value")}, receipt, statement)
 			require.Equal(t, []int{1, 2, 3}, pauses, statement)
@@ -259,7 +259,7 @@ func TestRetry(t *testing.T) {
 				}
 				return failOn(commit, stateError("40P01"))(s)
 			}
-			_, err := g.Do(context.Background(), write(5, "export"), writes("text", ""))
+			_, err := g.DoWithReceipt(context.Background(), write(5, "export"), writes("text", ""))
 			require.ErrorIs(t, err, ErrContended)
 			require.ErrorIs(t, err, stateError("40P01"))
 			require.NotErrorIs(t, err, token.ErrUnknownOutcome)
@@ -286,7 +286,7 @@ func TestRetry(t *testing.T) {
 			}
 			return nil
 		}
-		_, err := g.Do(context.Background(), write(4, "export"), writes("text", ""))
+		_, err := g.DoWithReceipt(context.Background(), write(4, "export"), writes("text", ""))
 		require.Equal(t, &token.StaleError{Resource: "document", Given: 4, Highest: 5}, err)
 		require.Equal(t, 1, locks)
 	})
@@ -299,7 +299,7 @@ func TestRetry(t *testing.T) {
 			cancel(lost)
 			return backoff(ctx, n)
 		}
-		_, err := g.Do(ctx, write(5, ""), writes("text", ""))
+		_, err := g.DoWithReceipt(ctx, write(5, ""), writes("text", ""))
 		for _, want := range []error{context.Canceled, lost, stateError("40001")} {
 			require.ErrorIs(t, err, want)
 		}

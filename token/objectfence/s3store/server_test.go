@@ -89,10 +89,6 @@ func (g *listGuard) Append(ctx context.Context, w token.Write, entry string) (to
 	return g.next().Do(ctx, w, add(entry))
 }
 
-func (g *listGuard) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return g.next().DoStrict(ctx, w, add(entry))
-}
-
 func (g *listGuard) Accept(ctx context.Context, w token.Write) error {
 	return g.next().Accept(ctx, w)
 }

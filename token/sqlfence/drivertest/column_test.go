@@ -103,6 +103,27 @@ func TestFenceColumn_RejectsStaleToken(t *testing.T) {
 	})
 }
 
+func TestFenceColumn_OneWritePerLease(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		write := func(n token.Token) error {
+			if f.dialect == sqlfence.MySQL {
+				return sqlfence.UpdateMySQL(t.Context(), f.db,
+					`UPDATE document SET writes = writes + 1, last_fence = LAST_INSERT_ID(?) WHERE last_fence < ?`, n, n)
+			}
+			return sqlfence.RequireRowsAffected(f.db.ExecContext(t.Context(),
+				f.sql(`UPDATE document SET writes = writes + 1, last_fence = $1 WHERE last_fence < $1`), n))
+		}
+		require.NoError(t, write(5))
+		require.ErrorIs(t, write(5), sqlfence.ErrNotWritten, "second write")
+		require.ErrorIs(t, write(4), sqlfence.ErrNotWritten, "stale token")
+		require.NoError(t, write(6))
+		require.NoError(t, f.updateColumn(t.Context(), f.db, "document", 7, 0))
+		require.ErrorIs(t, write(7), sqlfence.ErrNotWritten, "the raise has used up the write")
+		require.Equal(t, dbState{writes: 2}, f.dbState(t))
+	})
+}
+
 var seedFlag = flag.Uint64("seed", 0, "random seed; 0 picks a new one")
 
 const (

@@ -30,7 +30,7 @@ func (f fixture) during(t *testing.T, lease token.Lease, meanwhile func()) error
 		t.Skip("SQLite has one writer")
 	}
 	withoutRetries := newGuard(t, f.target, f.db, sqlfence.Config{MaxAttempts: 1})
-	_, err := withoutRetries.DoConcurrent(t.Context(), lease, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+	_, err := withoutRetries.DoConcurrentWithReceipt(t.Context(), lease, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 		err := statement(incrementWrites)(ctx, tx)
 		meanwhile()
 		return nil, err
@@ -43,8 +43,8 @@ func TestDoConcurrent_NoConflictWithinLease(t *testing.T) {
 		f := newFixture(t, tgt, sqlfence.Config{MaxAttempts: 1})
 		require.NoError(t, f.during(t, token.WithIdempotencyKey(document(5), "outer"), func() {
 			f.backdateFences(t) // so that the next call tries to record its use
-			_, err := f.guard.Do(boundedContext(t), document(5), func(ctx context.Context, _ *sql.Tx) ([]byte, error) {
-				_, err := f.guard.DoConcurrent(ctx, token.WithIdempotencyKey(document(5), "inner"), nothing)
+			_, err := f.guard.DoWithReceipt(boundedContext(t), document(5), func(ctx context.Context, _ *sql.Tx) ([]byte, error) {
+				_, err := f.guard.DoConcurrentWithReceipt(ctx, token.WithIdempotencyKey(document(5), "inner"), nothing)
 				return nil, err
 			})
 			require.NoError(t, err)
@@ -58,9 +58,10 @@ func TestDoConcurrent_EndedByEachChangeOfFence(t *testing.T) {
 		f := newFixture(t, tgt, sqlfence.Config{MaxAttempts: 1})
 		set := fakeLease{{Resource: "another", Token: 1}, document(5)}
 		require.ErrorIs(t, f.during(t, set, func() {
-			_, err := f.guard.DoStrict(t.Context(), document(6), nothing)
+			_, err := f.guard.DoWithReceipt(t.Context(), document(6), nothing)
 			require.NoError(t, err)
 		}), token.ErrStale)
+		require.ErrorIs(t, f.during(t, document(6), func() { f.accept(t, "document", 7) }), token.ErrStale)
 		require.ErrorIs(t, f.during(t, document(7), func() {
 			f.pruneAll(t)
 			f.accept(t, "document", 8)
@@ -82,7 +83,7 @@ func TestDoConcurrent_DoesNotOvertakeSuccessor(t *testing.T) {
 		var first, successor error
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			_, first = f.guard.DoConcurrent(t.Context(), document(5), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+			_, first = f.guard.DoConcurrentWithReceipt(t.Context(), document(5), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 				return nil, statement(`INSERT INTO child VALUES (1)`)(ctx, tx)
 			})
 		})
@@ -113,7 +114,7 @@ func TestDoConcurrent_NestedDoesNotWaitForSuccessor(t *testing.T) {
 			<-holding
 			ctx := boundedContext(t)
 			runs := 0
-			_, err := f.guard.DoConcurrent(ctx, document(5), func(context.Context, *sql.Tx) ([]byte, error) {
+			_, err := f.guard.DoConcurrentWithReceipt(ctx, document(5), func(context.Context, *sql.Tx) ([]byte, error) {
 				runs++
 				return nil, nil
 			})
@@ -141,9 +142,9 @@ func TestDoConcurrent_NestedCommitsOnce(t *testing.T) {
 		innerCommits := func(outer, inner token.Lease) int64 {
 			before := f.dbState(t).writes
 			runs := 0
-			_, err := f.guard.DoConcurrent(boundedContext(t), outer, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+			_, err := f.guard.DoConcurrentWithReceipt(boundedContext(t), outer, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 				runs++
-				_, err := f.guard.DoConcurrent(ctx, inner, f.increment(5))
+				_, err := f.guard.DoConcurrentWithReceipt(ctx, inner, f.increment(5))
 				if err != nil || runs > 1 {
 					return nil, err
 				}
@@ -198,7 +199,7 @@ func TestFence_TakesOverWithOneRetry(t *testing.T) {
 			t.Skip("SQLite has one writer")
 		}
 		var old token.Token
-		for _, write := range []writeFunc{f.guard.Do, f.guard.DoConcurrent} {
+		for _, write := range []writeFunc{f.guard.DoWithReceipt, f.guard.DoConcurrentWithReceipt} {
 			old += 10
 			_, err := write(t.Context(), document(old), nothing)
 			require.NoError(t, err)
@@ -260,7 +261,7 @@ func TestDo_NeighboringKeysDoNotConflict(t *testing.T) {
 		var write func(order int, n token.Token) error
 		write = func(order int, n token.Token) error {
 			w := token.Write{Resource: fmt.Sprint("order/", order), Token: n, IdempotencyKey: token.IdempotencyKey(n.String())}
-			_, err := f.guard.Do(boundedContext(t), w, func(context.Context, *sql.Tx) ([]byte, error) {
+			_, err := f.guard.DoWithReceipt(boundedContext(t), w, func(context.Context, *sql.Tx) ([]byte, error) {
 				if order%overlapping == 0 {
 					return nil, nil
 				}
@@ -292,7 +293,7 @@ func TestDoConcurrent_Pgx(t *testing.T) {
 
 	write := func(key token.IdempotencyKey, meanwhile func()) (token.Receipt, error) {
 		lease := token.WithIdempotencyKey(document(5), key)
-		return guard.DoConcurrent(t.Context(), lease, func(ctx context.Context, tx pgx.Tx) (settings []byte, err error) {
+		return guard.DoConcurrentWithReceipt(t.Context(), lease, func(ctx context.Context, tx pgx.Tx) (settings []byte, err error) {
 			meanwhile()
 			err = tx.QueryRow(ctx, incrementWrites+` RETURNING
 				current_setting('transaction_isolation') || ' ' || current_setting('idle_in_transaction_session_timeout')`).Scan(&settings)
@@ -324,7 +325,7 @@ func TestDoConcurrent_GORM(t *testing.T) {
 			return tx.Table("document").Where("true").Update("writes", gorm.Expr("writes + 1")).Error
 		}
 		write := func(fenceAfterwards token.Token) error {
-			_, err := f.guard.DoConcurrent(t.Context(), document(5), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+			_, err := f.guard.DoConcurrentWithReceipt(t.Context(), document(5), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 				require.NoError(t, increment(gormTx(ctx, db, tx)))
 				require.NoError(t, gormTx(ctx, db, tx).Transaction(increment))
 				return nil, f.guard.Accept(ctx, document(fenceAfterwards))

@@ -37,9 +37,9 @@ func TestGuard_Ent(t *testing.T) {
 		require.NoError(t, inner.Commit())
 		return nil, driver.Close()
 	}
-	_, err := f.guard.Do(t.Context(), token.Write{Resource: "document", Token: 5}, update)
+	_, err := f.guard.DoWithReceipt(t.Context(), token.Write{Resource: "document", Token: 5}, update)
 	require.NoError(t, err)
-	_, err = f.guard.Do(t.Context(), token.Write{Resource: "document", Token: 4}, update)
+	_, err = f.guard.DoWithReceipt(t.Context(), token.Write{Resource: "document", Token: 4}, update)
 	require.ErrorIs(t, err, token.ErrStale)
 	require.Equal(t, dbState{fence: 5, writes: 1}, f.dbState(t))
 }

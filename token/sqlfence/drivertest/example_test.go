@@ -118,7 +118,7 @@ func Example_gorm() {
 	// true
 }
 
-// The guard deduplicates a repeated fee and rejects a stale holder.
+// The guard begins, fences and commits the transaction.
 func Example_guard() {
 	ctx := context.Background() // use lease.Context() in a real program
 	db, closeAll := openExample(ctx)
@@ -131,9 +131,25 @@ func Example_guard() {
 		log.Fatal(err)
 	}
 
+	lease := leaseWith(34)
+	err = guard.Do(ctx, lease, func(ctx context.Context, tx *sql.Tx) error {
+		_, err := tx.ExecContext(ctx, `UPDATE account SET cents = cents - 100 WHERE id = 'ada'`)
+		return err
+	})
+	fmt.Println(err)
+	// Output: <nil>
+}
+
+// The guard deduplicates a repeated fee and rejects a stale holder.
+func Example_receipt() {
+	ctx := context.Background() // use lease.Context() in a real program
+	guard, closeAll := openGuard(ctx)
+	defer closeAll()
+
 	fee := func(fence token.Token, key token.IdempotencyKey) {
 		lease := leaseWith(fence)
-		receipt, err := guard.Do(ctx, token.WithIdempotencyKey(lease, key), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+		once := token.WithIdempotencyKey(lease, key)
+		receipt, err := guard.DoWithReceipt(ctx, once, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			var cents int64
 			err := tx.QueryRowContext(ctx, `UPDATE account SET cents = cents - 100 WHERE id = 'ada' RETURNING cents`).Scan(&cents)
 			return fmt.Append(nil, cents), err
@@ -174,9 +190,9 @@ func Example_workers() {
 	var workers sync.WaitGroup
 	for _, id := range []string{"bob", "eve"} {
 		workers.Go(func() {
-			_, err := guard.DoConcurrent(ctx, lease, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+			err := guard.DoConcurrent(ctx, lease, func(ctx context.Context, tx *sql.Tx) error {
 				_, err := tx.ExecContext(ctx, `UPDATE account SET cents = cents + 1 WHERE id = $1`, id)
-				return nil, err
+				return err
 			})
 			fmt.Println(err)
 		})

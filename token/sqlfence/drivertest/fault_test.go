@@ -41,59 +41,48 @@ func openFaulty(t *testing.T, tgt target) (fixture, *faultyConnector) {
 	return newFixture(t, tgt, sqlfence.Config{}), &faultyConnector{Connector: base}
 }
 
-var writeMethods = map[string]func(f fixture, g *sqlfence.Guard[*sql.Tx], w token.Write) (token.Receipt, error){
-	"Do": func(f fixture, g *sqlfence.Guard[*sql.Tx], w token.Write) (token.Receipt, error) {
-		return g.Do(context.Background(), w, f.increment(int64(w.Token)))
-	},
-	"DoStrict": func(f fixture, g *sqlfence.Guard[*sql.Tx], w token.Write) (token.Receipt, error) {
-		return g.DoStrict(context.Background(), w, f.increment(int64(w.Token)))
-	},
-}
-
 // Each driver call fails in turn, before or after taking effect, with or without
 // losing the connection. Data, fence and receipt must commit atomically, and a
 // retry must leave exactly one write.
 func TestDo_FailsAtEveryCall(t *testing.T) {
 	for _, tgt := range []target{{name: "SQLite", dialect: sqlfence.SQLite}, {name: "MySQL", dialect: sqlfence.MySQL}, postgresAt(sql.LevelSerializable)} {
 		for _, fault := range []struct{ after, breaks bool }{{}, {after: true}, {breaks: true}, {true, true}} {
-			for method, write := range writeMethods {
-				t.Run(fmt.Sprintf("%s/%s/After=%v/Breaks=%v", tgt.name, method, fault.after, fault.breaks), func(t *testing.T) {
-					f, fc := openFaulty(t, tgt)
-					unknown := 0
-					faults := 0
-					for ; ; faults++ {
-						f.exec(t, `DELETE FROM palisade_fence`)
-						f.exec(t, `DELETE FROM palisade_operation`)
-						f.exec(t, `UPDATE document SET writes = 0`)
-						fc.at, fc.calls, fc.last, fc.after, fc.breaks = faults+1, 0, "", fault.after, fault.breaks
-						db := sql.OpenDB(fc)
-						w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
-						receipt, err := write(f, newGuard(t, tgt, db, sqlfence.Config{}), w)
-						require.NoError(t, db.Close())
-						if fc.last == "" {
-							require.NoError(t, err)
-							require.Equal(t, token.Receipt{Token: 5, Value: []byte("1")}, receipt)
-							break
-						}
-						got := f.dbState(t)
-						require.Contains(t, []dbState{{}, {fence: 5, receipts: 1, writes: 1}}, got, fc.last)
-						require.ErrorIs(t, err, errFault, fc.last)
-						require.Equal(t, fc.last == "COMMIT", errors.Is(err, token.ErrUnknownOutcome), fc.last)
-						if errors.Is(err, token.ErrUnknownOutcome) {
-							unknown++
-						} else {
-							require.Equal(t, dbState{}, got, fc.last)
-						}
-						w.Token = 6
-						again, err := write(f, f.guard, w)
-						require.NoError(t, err, fc.last)
-						require.Equal(t, got != dbState{}, again.Replayed, fc.last)
-						require.Equal(t, dbState{fence: 6, receipts: 1, writes: 1}, f.dbState(t), fc.last)
+			t.Run(fmt.Sprintf("%s/After=%v/Breaks=%v", tgt.name, fault.after, fault.breaks), func(t *testing.T) {
+				f, fc := openFaulty(t, tgt)
+				unknown := 0
+				faults := 0
+				for ; ; faults++ {
+					f.exec(t, `DELETE FROM palisade_fence`)
+					f.exec(t, `DELETE FROM palisade_operation`)
+					f.exec(t, `UPDATE document SET writes = 0`)
+					fc.at, fc.calls, fc.last, fc.after, fc.breaks = faults+1, 0, "", fault.after, fault.breaks
+					db := sql.OpenDB(fc)
+					w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
+					receipt, err := newGuard(t, tgt, db, sqlfence.Config{}).DoWithReceipt(t.Context(), w, f.increment(int64(w.Token)))
+					require.NoError(t, db.Close())
+					if fc.last == "" {
+						require.NoError(t, err)
+						require.Equal(t, token.Receipt{Token: 5, Value: []byte("1")}, receipt)
+						break
 					}
-					require.Equal(t, 1, unknown, "only COMMIT has an unknown outcome")
-					require.GreaterOrEqual(t, faults, 8)
-				})
-			}
+					got := f.dbState(t)
+					require.Contains(t, []dbState{{}, {fence: 5, receipts: 1, writes: 1}}, got, fc.last)
+					require.ErrorIs(t, err, errFault, fc.last)
+					require.Equal(t, fc.last == "COMMIT", errors.Is(err, token.ErrUnknownOutcome), fc.last)
+					if errors.Is(err, token.ErrUnknownOutcome) {
+						unknown++
+					} else {
+						require.Equal(t, dbState{}, got, fc.last)
+					}
+					w.Token = 6
+					again, err := f.guard.DoWithReceipt(t.Context(), w, f.increment(int64(w.Token)))
+					require.NoError(t, err, fc.last)
+					require.Equal(t, got != dbState{}, again.Replayed, fc.last)
+					require.Equal(t, dbState{fence: 6, receipts: 1, writes: 1}, f.dbState(t), fc.last)
+				}
+				require.Equal(t, 1, unknown, "only COMMIT has an unknown outcome")
+				require.GreaterOrEqual(t, faults, 8)
+			})
 		}
 	}
 }

@@ -253,7 +253,7 @@ func TestFence_SnapshotPredatesCall(t *testing.T) {
 			}
 			tx := begin(t, f)
 			require.NoError(t, tx.exec(`SELECT count(*) FROM parent`))
-			_, err := f.guard.Do(t.Context(), token.Write{Resource: resource, Token: tc.other}, f.increment(1))
+			_, err := f.guard.DoWithReceipt(t.Context(), token.Write{Resource: resource, Token: tc.other}, f.increment(1))
 			require.NoError(t, err)
 			switch err := tx.fence(t.Context(), resource, tc.own); {
 			case f.dialect.Retryable(err):

@@ -43,11 +43,7 @@ func (l lists) add(list, text string) func(context.Context, *sql.Tx) ([]byte, er
 }
 
 func (l lists) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return l.guard.Do(ctx, w, l.add(w.Resource, entry))
-}
-
-func (l lists) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return l.guard.DoStrict(ctx, w, l.add(w.Resource, entry))
+	return l.guard.DoWithReceipt(ctx, w, l.add(w.Resource, entry))
 }
 
 func (l lists) Accept(ctx context.Context, w token.Write) error { return l.guard.Accept(ctx, w) }
@@ -107,9 +103,9 @@ func transactLists(
 	ctx context.Context, g fencetest.Guard, form fencetest.Form, w token.Write, fn func(fencetest.Tx) error,
 ) (token.Receipt, error) {
 	l := g.(lists)
-	do := l.guard.Do
+	do := l.guard.DoWithReceipt
 	if form == fencetest.Concurrent {
-		do = l.guard.DoConcurrent
+		do = l.guard.DoConcurrentWithReceipt
 	}
 	return do(ctx, w, func(_ context.Context, tx *sql.Tx) ([]byte, error) { return nil, fn(listsTx{l, tx}) })
 }
@@ -154,7 +150,7 @@ func TestGuard_Receipt(t *testing.T) {
 		require.NoError(t, err)
 		require.False(t, known)
 
-		_, err = f.guard.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}, f.increment(5))
+		_, err = f.guard.DoWithReceipt(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}, f.increment(5))
 		require.NoError(t, err)
 		receipt, known, err := f.guard.Receipt(ctx, "document", "export")
 		require.NoError(t, err)
@@ -216,7 +212,7 @@ func TestDo_DetectsEndedTransaction(t *testing.T) {
 				ctx := context.Background()
 				require.NoError(t, f.guard.Accept(ctx, token.Write{Resource: "document", Token: 4}))
 				w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
-				_, err := f.guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+				_, err := f.guard.DoWithReceipt(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 					value, err := f.increment(5)(ctx, tx)
 					return value, errors.Join(err, tc.end(ctx, tx))
 				})
@@ -232,7 +228,7 @@ func TestDo_DetectsEndedTransaction(t *testing.T) {
 
 				// The pooled connections must still work.
 				for range 3 {
-					receipt, err := f.guard.Do(ctx, w, f.increment(5))
+					receipt, err := f.guard.DoWithReceipt(ctx, w, f.increment(5))
 					require.NoError(t, err)
 					require.Equal(t, token.Token(5), receipt.Token)
 				}
@@ -246,7 +242,7 @@ func TestDo_AllowsSavepoints(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
 		f := newFixture(t, tgt, sqlfence.Config{})
 		w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
-		_, err := f.guard.Do(context.Background(), w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+		_, err := f.guard.DoWithReceipt(context.Background(), w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			if _, err := f.increment(5)(ctx, tx); err != nil {
 				return nil, err
 			}
@@ -270,7 +266,7 @@ func TestDo_DeferredConstraintRollsBack(t *testing.T) {
 		f := newFixture(t, tgt, sqlfence.Config{})
 		ctx := context.Background()
 		w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
-		_, err := f.guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+		_, err := f.guard.DoWithReceipt(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			if _, err := f.increment(5)(ctx, tx); err != nil {
 				return nil, err
 			}
@@ -279,7 +275,7 @@ func TestDo_DeferredConstraintRollsBack(t *testing.T) {
 		require.ErrorContains(t, err, "sqlfence: commit: ")
 		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 		require.Equal(t, dbState{}, f.dbState(t))
-		_, err = f.guard.Do(ctx, w, f.increment(5))
+		_, err = f.guard.DoWithReceipt(ctx, w, f.increment(5))
 		require.NoError(t, err)
 		require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.dbState(t))
 	})
@@ -302,7 +298,7 @@ func TestGuard_CorruptFence(t *testing.T) {
 				revision BIGINT DEFAULT 1, registered BIGINT DEFAULT 0, at TIMESTAMP NULL)`)
 			f.exec(t, `INSERT INTO palisade_fence (resource, token) VALUES ('document', `+value+`)`)
 			ctx := context.Background()
-			_, err := f.guard.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}, f.increment(5))
+			_, err := f.guard.DoWithReceipt(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}, f.increment(5))
 			require.ErrorIs(t, err, sqlfence.ErrCorrupt, name)
 			require.ErrorIs(t, f.guard.Accept(ctx, token.Write{Resource: "document", Token: 5}), sqlfence.ErrCorrupt, name)
 			_, err = f.guard.Highest(ctx, "document")
@@ -351,7 +347,7 @@ func TestPruneReceipts_DeletesOnlyOldReceipts(t *testing.T) {
 		f := newFixture(t, tgt, sqlfence.Config{})
 		ctx := context.Background()
 		write := func(key token.IdempotencyKey, n token.Token) (token.Receipt, error) {
-			return f.guard.Do(ctx, token.Write{Resource: "document", Token: n, IdempotencyKey: key}, f.increment(1))
+			return f.guard.DoWithReceipt(ctx, token.Write{Resource: "document", Token: n, IdempotencyKey: key}, f.increment(1))
 		}
 		for _, key := range []token.IdempotencyKey{"old", "recent"} {
 			_, err := write(key, 5)
@@ -390,7 +386,7 @@ func TestPruneReceipts_MultipleBatches(t *testing.T) {
 		}
 		f.exec(t, `INSERT INTO palisade_operation VALUES `+strings.Join(rows, ", "))
 		ctx := context.Background()
-		_, err := f.guard.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "recent"}, f.increment(5))
+		_, err := f.guard.DoWithReceipt(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "recent"}, f.increment(5))
 		require.NoError(t, err)
 		count, err := f.guard.PruneReceipts(ctx, pruneAge)
 		require.NoError(t, err)
@@ -401,5 +397,40 @@ func TestPruneReceipts_MultipleBatches(t *testing.T) {
 		cancel()
 		_, err = f.guard.PruneReceipts(ended, pruneAge)
 		require.ErrorIs(t, err, context.Canceled)
+	})
+}
+
+// The other tests cover Do and DoConcurrent through the forms that return a receipt.
+func TestGuard_WithoutReceipt(t *testing.T) {
+	type doFunc func(context.Context, token.Lease, func(context.Context, *sql.Tx) error) error
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		ctx := boundedContext(t)
+		increment := statement(incrementWrites)
+		fail := func(ctx context.Context, tx *sql.Tx) error {
+			require.NoError(t, increment(ctx, tx))
+			return errFault
+		}
+		for key, do := range map[token.IdempotencyKey]doFunc{"Do": f.guard.Do, "DoConcurrent": f.guard.DoConcurrent} {
+			once := token.WithIdempotencyKey(document(5), key)
+			require.ErrorIs(t, do(ctx, once, nil), token.ErrInvalid, key)
+			require.ErrorIs(t, do(ctx, once, fail), errFault, key)
+			require.NoError(t, do(ctx, once, increment), key)
+			require.NoError(t, do(ctx, once, fail), "%s called the function in a replay", key)
+			require.ErrorIs(t, do(ctx, document(4), increment), token.ErrStale, key)
+			receipt, _, err := f.guard.Receipt(ctx, "document", key)
+			require.NoError(t, err, key)
+			require.Equal(t, token.Receipt{Token: 5, Replayed: true}, receipt, key)
+		}
+		require.Equal(t, dbState{fence: 5, receipts: 2, writes: 2}, f.dbState(t))
+
+		if f.dialect == sqlfence.SQLite { // has one writer
+			return
+		}
+		// If the transactions took turns, the inner one would wait for the outer one.
+		require.NoError(t, f.guard.DoConcurrent(ctx, document(5), func(ctx context.Context, _ *sql.Tx) error {
+			return f.guard.DoConcurrent(ctx, document(5), increment)
+		}))
+		require.EqualValues(t, 3, f.dbState(t).writes)
 	})
 }

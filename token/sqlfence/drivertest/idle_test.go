@@ -180,7 +180,7 @@ func TestIdleTimeout_EndsPausedReader(t *testing.T) {
 	skipUnlessTCP(t)
 	f := newFixture(t, postgresAt(sql.LevelReadCommitted), sqlfence.Config{})
 	reader := newGuard(t, f.target, f.db, sqlfence.Config{IdleTimeout: time.Second})
-	_, err := reader.Do(t.Context(), token.Write{Resource: "document", Token: 5},
+	_, err := reader.DoWithReceipt(t.Context(), token.Write{Resource: "document", Token: 5},
 		func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			const gigabyte = `SELECT repeat('x', 100000) FROM generate_series(1, 10000)`
 			rows, err := tx.QueryContext(ctx, gigabyte)
@@ -233,9 +233,9 @@ func TestIdleTimeout_Precedence(t *testing.T) {
 				return nil, nil
 			}
 			w := token.Write{Resource: "document", Token: 5}
-			_, err := f.guard.Do(t.Context(), w, check)
+			_, err := f.guard.DoWithReceipt(t.Context(), w, check)
 			require.NoError(t, err)
-			_, err = f.guard.DoConcurrent(t.Context(), w, check)
+			_, err = f.guard.DoConcurrentWithReceipt(t.Context(), w, check)
 			require.NoError(t, err)
 			require.NoError(t, f.db.QueryRowContext(t.Context(), show).Scan(&after))
 			require.Equal(t, before, after)
@@ -270,7 +270,7 @@ func TestBlockedSuccessor_ErrorNamesPreviousHolder(t *testing.T) {
 
 			atFence := beginSQL(t, f).fence(withDeadline(), "document", 6)
 			require.Equal(t, tc.fenceRetryable, f.dialect.Retryable(atFence), "%v", atFence)
-			_, atRow := f.guard.DoConcurrent(withDeadline(), token.Write{Resource: "other", Token: 6}, f.increment(6))
+			_, atRow := f.guard.DoConcurrentWithReceipt(withDeadline(), token.Write{Resource: "other", Token: 6}, f.increment(6))
 			require.Equal(t, f.dialect == sqlfence.MySQL, f.dialect.Retryable(atRow), "%v", atRow)
 			for _, err := range []error{atFence, atRow} {
 				require.ErrorContains(t, err, "previous holder")

@@ -51,9 +51,9 @@ func TestDo_StopsHolderThatAlwaysConflicts(t *testing.T) {
 		var old error
 		successor := f.before(t, fc, "INSERT INTO palisade_fence", func(exec func(string)) {
 			exec(`SELECT count(*) FROM parent`)
-			_, old = f.guard.Do(t.Context(), document(5), nothing)
+			_, old = f.guard.DoWithReceipt(t.Context(), document(5), nothing)
 		})
-		_, err := successor.guard.Do(t.Context(), document(6), nothing)
+		_, err := successor.guard.DoWithReceipt(t.Context(), document(6), nothing)
 		require.NoError(t, err)
 		require.ErrorIs(t, old, token.ErrStale)
 	})
@@ -88,7 +88,7 @@ func TestDoConcurrent_WorkersRegisterOnce(t *testing.T) {
 	slower := f.before(t, fc, "BEGIN", func(func(string)) { pause() })
 	done := make(chan error, 1)
 	go func() {
-		_, err := slower.guard.DoConcurrent(t.Context(), document(5), nothing)
+		_, err := slower.guard.DoConcurrentWithReceipt(t.Context(), document(5), nothing)
 		done <- err
 	}()
 	<-paused
@@ -104,7 +104,7 @@ func TestDo_TakesNoPredicateLock(t *testing.T) {
 		exec(`DO $$ BEGIN ASSERT NOT EXISTS (SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'SIReadLock'
 			AND relation::regclass::text NOT LIKE 'palisade_floor%'); END $$`)
 	})
-	_, err := f.guard.Do(t.Context(), token.WithIdempotencyKey(document(5), "export"), nothing)
+	_, err := f.guard.DoWithReceipt(t.Context(), token.WithIdempotencyKey(document(5), "export"), nothing)
 	require.NoError(t, err)
 }
 

@@ -38,7 +38,7 @@ func TestMigrate_KeepsData(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
 		f := newFixture(t, tgt, sqlfence.Config{})
 		w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
-		_, err := f.guard.Do(context.Background(), w, f.increment(5))
+		_, err := f.guard.DoWithReceipt(context.Background(), w, f.increment(5))
 		require.NoError(t, err)
 		require.NoError(t, sqlfence.Migrate(context.Background(), f.db, tgt.dialect))
 		require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.dbState(t))
@@ -104,7 +104,7 @@ func TestGuard_MinimalPrivileges(t *testing.T) {
 	ctx := context.Background()
 	require.NoError(t, sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL))
 	g := newGuard(t, f.target, db, sqlfence.Config{})
-	_, err := g.DoConcurrent(ctx, token.WithIdempotencyKey(document(5), "export"), nothing)
+	_, err := g.DoConcurrentWithReceipt(ctx, token.WithIdempotencyKey(document(5), "export"), nothing)
 	require.NoError(t, err)
 	require.NoError(t, g.Accept(ctx, token.Write{Resource: "document", Token: 6}))
 	f.guard = g

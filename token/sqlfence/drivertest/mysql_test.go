@@ -31,7 +31,7 @@ func TestMySQL_NamesAndValuesAreBinary(t *testing.T) {
 			{Resource: "shared", Token: 1, IdempotencyKey: key},
 		} {
 			for _, replayed := range []bool{false, true} {
-				receipt, err := f.guard.Do(t.Context(), w, func(context.Context, *sql.Tx) ([]byte, error) { return value, nil })
+				receipt, err := f.guard.DoWithReceipt(t.Context(), w, func(context.Context, *sql.Tx) ([]byte, error) { return value, nil })
 				require.NoError(t, err, name)
 				require.Equal(t, token.Receipt{Token: w.Token, Value: value, Replayed: replayed}, receipt, name)
 			}
@@ -68,7 +68,7 @@ func TestMySQL_PruneReceiptsLocksNoGaps(t *testing.T) {
 			time.Sleep(200 * time.Millisecond) // InnoDB updates innodb_trx only after 100 ms without a read
 		}
 		for _, resource := range []string{"a", "c", "e"} {
-			_, err := f.guard.Do(boundedContext(t), token.Write{Resource: resource, Token: 5, IdempotencyKey: "job"}, nothing)
+			_, err := f.guard.DoWithReceipt(boundedContext(t), token.Write{Resource: resource, Token: 5, IdempotencyKey: "job"}, nothing)
 			require.NoError(t, err)
 		}
 	}))

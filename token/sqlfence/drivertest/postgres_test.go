@@ -37,7 +37,7 @@ func (f fixture) goDo(
 ) chan outcome {
 	done := make(chan outcome, 1)
 	go func() {
-		receipt, err := f.guard.Do(ctx, token.Write{Resource: "document", Token: n}, fn)
+		receipt, err := f.guard.DoWithReceipt(ctx, token.Write{Resource: "document", Token: n}, fn)
 		done <- outcome{receipt, err}
 	}()
 	return done
@@ -214,7 +214,7 @@ func TestDo_RetriesDeadlock(t *testing.T) {
 			done := make(chan error, 1)
 			var once sync.Once
 			go func() {
-				_, err := f.guard.Do(context.Background(), token.Write{Resource: first, Token: 5},
+				_, err := f.guard.DoWithReceipt(context.Background(), token.Write{Resource: first, Token: 5},
 					func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 						attempts.Add(1)
 						if err := sqlfence.RequireRowsAffected(tx.ExecContext(ctx, add, first)); err != nil {
@@ -299,7 +299,7 @@ func (l *load) run(t *testing.T, every int, disturb func()) {
 func (l *load) untilDone(ctx context.Context, key token.IdempotencyKey) {
 	for {
 		w := token.Write{Resource: "document", Token: 5, IdempotencyKey: key}
-		receipt, err := l.guard.Do(ctx, w, l.increment(5))
+		receipt, err := l.guard.DoWithReceipt(ctx, w, l.increment(5))
 		if err == nil {
 			l.done <- receipt
 			return

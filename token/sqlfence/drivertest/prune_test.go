@@ -48,7 +48,7 @@ func TestPruneFences_KeepsLeaderThatWrites(t *testing.T) {
 		f.exec(t, `INSERT INTO palisade_fence (resource, token) VALUES `+strings.Join(rows, ", "))
 		lead := func() {
 			f.accept(t, "accepts", 5)
-			for resource, write := range map[string]writeFunc{"alone": f.guard.Do, "with workers": f.guard.DoConcurrent} {
+			for resource, write := range map[string]writeFunc{"alone": f.guard.DoWithReceipt, "with workers": f.guard.DoConcurrentWithReceipt} {
 				_, err := write(t.Context(), token.Write{Resource: resource, Token: 5}, nothing)
 				require.NoError(t, err)
 			}
@@ -61,7 +61,7 @@ func TestPruneFences_KeepsLeaderThatWrites(t *testing.T) {
 
 		require.Equal(t, 3, f.pruneAll(t))
 		idle := token.Write{Resource: "with workers", Token: 5}
-		_, err := f.guard.DoConcurrent(t.Context(), idle, nothing)
+		_, err := f.guard.DoConcurrentWithReceipt(t.Context(), idle, nothing)
 		require.Equal(t, &token.StaleError{Resource: idle.Resource, Given: 5, Highest: 100, Pruned: true}, err)
 	})
 }

@@ -19,7 +19,7 @@ func TestGuard_ResetFence(t *testing.T) {
 		require.ErrorIs(t, f.guard.ResetFence(ctx, reset), token.ErrFenceChanged)
 		require.Zero(t, f.dbState(t), "a reset must not create a fence")
 
-		_, err := f.guard.Do(ctx, token.Write{Resource: "r", Token: forgedToken, IdempotencyKey: "op"}, f.increment(1))
+		_, err := f.guard.DoWithReceipt(ctx, token.Write{Resource: "r", Token: forgedToken, IdempotencyKey: "op"}, f.increment(1))
 		require.NoError(t, err)
 		require.NoError(t, f.guard.Accept(ctx, token.Write{Resource: "other", Token: forgedToken}))
 		require.ErrorIs(t, f.guard.ResetFence(ctx, token.Reset{Resource: "r", From: forgedToken}), token.ErrInvalid)
@@ -28,7 +28,7 @@ func TestGuard_ResetFence(t *testing.T) {
 
 		require.ErrorIs(t, f.guard.Accept(ctx, token.Write{Resource: "r", Token: 4}), token.ErrStale)
 		require.ErrorIs(t, f.guard.Accept(ctx, token.Write{Resource: "other", Token: 6}), token.ErrStale)
-		receipt, err := f.guard.Do(ctx, token.Write{Resource: "r", Token: 6, IdempotencyKey: "op"}, f.increment(2))
+		receipt, err := f.guard.DoWithReceipt(ctx, token.Write{Resource: "r", Token: 6, IdempotencyKey: "op"}, f.increment(2))
 		require.NoError(t, err)
 		require.True(t, receipt.Replayed)
 		require.ErrorIs(t, f.guard.ResetFence(ctx, reset), token.ErrFenceChanged)

@@ -18,14 +18,14 @@ func TestSet_TakeoverFencesEachKey(t *testing.T) {
 		f := newFixture(t, tgt, sqlfence.Config{MaxAttempts: 1})
 		ctx := t.Context()
 		concurrent := func(lease token.Lease) error {
-			_, err := f.guard.DoConcurrent(ctx, lease, nothing)
+			_, err := f.guard.DoConcurrentWithReceipt(ctx, lease, nothing)
 			return err
 		}
 		calls := map[string]func(token.Lease) error{
 			"DoConcurrent": concurrent,
 			"Accept":       func(lease token.Lease) error { return f.guard.Accept(ctx, lease) },
 			"Do": func(lease token.Lease) error {
-				_, err := f.guard.Do(ctx, lease, nothing)
+				_, err := f.guard.DoWithReceipt(ctx, lease, nothing)
 				return err
 			},
 			"Fence": func(lease token.Lease) error {
@@ -64,7 +64,7 @@ func TestSet_ReceiptOfAnyKeyIsReplayed(t *testing.T) {
 		f := newFixture(t, tgt, sqlfence.Config{})
 		for i, n := range []token.Token{5, 6, 4} {
 			set := fakeLease{{Resource: n.String(), Token: n}, document(n)}
-			receipt, err := f.guard.Do(t.Context(), token.WithIdempotencyKey(set, "export"), f.increment(1))
+			receipt, err := f.guard.DoWithReceipt(t.Context(), token.WithIdempotencyKey(set, "export"), f.increment(1))
 			require.NoError(t, err)
 			require.Equal(t, token.Receipt{Token: 5, Value: []byte("1"), Replayed: i > 0}, receipt)
 		}

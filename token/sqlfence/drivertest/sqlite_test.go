@@ -37,14 +37,14 @@ func TestSQLite_RetriesWhenBusy(t *testing.T) {
 			held := f.goDo(ctx, 5, fn)
 			<-holding
 			w := token.Write{Resource: "another", Token: 1, IdempotencyKey: "export"}
-			_, err := limited.Do(ctx, w, f.increment(1))
+			_, err := limited.DoWithReceipt(ctx, w, f.increment(1))
 			require.ErrorIs(t, err, sqlfence.ErrContended, "one lock for the whole file")
 			require.ErrorContains(t, err, `after 3 attempts: sqlfence: raise fence of "`)
 			require.ErrorContains(t, err, "SQLITE_BUSY")
 
 			retried := make(chan error, 1)
 			go func() {
-				_, err := f.guard.Do(ctx, w, f.increment(1))
+				_, err := f.guard.DoWithReceipt(ctx, w, f.increment(1))
 				retried <- err
 			}()
 			close(release)
@@ -60,7 +60,7 @@ func TestSQLite_NoLostUpdatesWithoutBusyTimeout(t *testing.T) {
 		t.Run(tgt.name, func(t *testing.T) {
 			f := newFixture(t, tgt, sqlfence.Config{})
 			written := shuffled(t, token.ErrStale, func(ctx context.Context, n token.Token) error {
-				_, err := f.guard.Do(ctx, token.Write{Resource: "document", Token: n}, f.increment(int64(n)))
+				_, err := f.guard.DoWithReceipt(ctx, token.Write{Resource: "document", Token: n}, f.increment(int64(n)))
 				return err
 			})
 			require.Equal(t, dbState{fence: writers, writes: written}, f.dbState(t))
@@ -82,13 +82,13 @@ func TestSQLite_ReaderBlocksCommit(t *testing.T) {
 	require.NoError(t, reader.QueryRowContext(ctx, `SELECT writes FROM document`).Scan(&writes))
 	limited := newGuard(t, tgt, f.db, sqlfence.Config{MaxAttempts: 2})
 	w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
-	_, err = limited.Do(ctx, w, f.increment(5))
+	_, err = limited.DoWithReceipt(ctx, w, f.increment(5))
 	require.ErrorIs(t, err, sqlfence.ErrContended)
 	require.ErrorContains(t, err, "attempts: sqlfence: commit: ")
 	require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	require.Equal(t, dbState{}, f.dbState(t))
 	require.NoError(t, reader.Rollback())
-	_, err = limited.Do(ctx, w, f.increment(5))
+	_, err = limited.DoWithReceipt(ctx, w, f.increment(5))
 	require.NoError(t, err)
 	require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.dbState(t))
 }
@@ -100,7 +100,7 @@ func TestSQLite_BusyTimeoutAvoidsRetries(t *testing.T) {
 			tgt := target{"", sqlfence.SQLite, sql.LevelDefault, openSQLite(journal, 60_000)}
 			f := newFixture(t, tgt, sqlfence.Config{MaxAttempts: 1})
 			written := shuffled(t, token.ErrStale, func(ctx context.Context, n token.Token) error {
-				_, err := f.guard.Do(ctx, token.Write{Resource: "document", Token: n}, f.increment(int64(n)))
+				_, err := f.guard.DoWithReceipt(ctx, token.Write{Resource: "document", Token: n}, f.increment(int64(n)))
 				return err
 			})
 			require.Equal(t, dbState{fence: writers, writes: written}, f.dbState(t))
@@ -171,7 +171,7 @@ func TestSQLite_KilledProcessRollsBack(t *testing.T) {
 			c.expect(t, "holding")
 			require.NoError(t, c.Process.Kill())
 			require.Error(t, c.Wait())
-			_, err := f.guard.Do(context.Background(), token.Write{Resource: "document", Token: 5}, f.increment(5))
+			_, err := f.guard.DoWithReceipt(context.Background(), token.Write{Resource: "document", Token: 5}, f.increment(5))
 			require.NoError(t, err, "token 6 was rolled back")
 			require.Equal(t, dbState{fence: 5, writes: 1}, f.dbState(t))
 		})
@@ -260,7 +260,7 @@ func childWrites() error {
 	}
 	accepted := 0
 	for _, n := range work.Tokens {
-		_, err := f.guard.Do(context.Background(), token.Write{Resource: "document", Token: n}, f.increment(int64(n)))
+		_, err := f.guard.DoWithReceipt(context.Background(), token.Write{Resource: "document", Token: n}, f.increment(int64(n)))
 		switch {
 		case err == nil:
 			accepted++
@@ -280,7 +280,7 @@ func childHolds() error {
 	if err != nil {
 		return err
 	}
-	_, err = f.guard.Do(context.Background(), token.Write{Resource: "document", Token: work.Tokens[0]},
+	_, err = f.guard.DoWithReceipt(context.Background(), token.Write{Resource: "document", Token: work.Tokens[0]},
 		func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			if _, err := f.increment(int64(work.Tokens[0]))(ctx, tx); err != nil {
 				return nil, err

@@ -49,9 +49,9 @@ func ExampleNew() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	_, err = guard.DoConcurrent(ctx, lease, func(ctx context.Context, tx pgx.Tx) ([]byte, error) {
+	err = guard.DoConcurrent(ctx, lease, func(ctx context.Context, tx pgx.Tx) error {
 		_, err := tx.Exec(ctx, `UPDATE account SET cents = cents - 100 WHERE id = 'ada'`)
-		return nil, err
+		return err
 	})
 	if err != nil {
 		log.Print(err)

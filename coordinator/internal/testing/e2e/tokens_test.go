@@ -15,12 +15,13 @@ import (
 func TestTokens_ContinueAfterAllDirectoriesAreWiped(t *testing.T) {
 	integration(t)
 	c := newCluster(t)
-	var database token.Guard
+	var previous token.Token
 	for range 2 {
 		c.start(c.ids...)
 		tok := c.token(1, "Acquire", "key")
 		t.Log("token", tok)
-		require.NoError(t, database.AcceptStrict(token.Write{Resource: "row", Token: tok}))
+		require.Greater(t, tok, previous)
+		previous = tok
 		for _, id := range c.ids {
 			c.kill(id)
 			require.NoError(t, os.RemoveAll(c.dataDir(id)))
