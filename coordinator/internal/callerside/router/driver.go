@@ -39,6 +39,7 @@ func (rt *Route) run() {
 		rt.mu.Lock()
 		rt.selector.setElectionTimeout(rt.ElectionTimeout())
 		a := rt.selector.step(time.Now(), v)
+		rt.searchingSince.Store(rt.selector.searchingSince())
 		rt.mu.Unlock()
 
 		if t, passed := checks.passed[a.use]; passed {

@@ -31,6 +31,9 @@ type Route struct {
 	available atomic.Bool // see Status.Available
 	timedOut  atomic.Bool // see Status.TimedOut
 	switches  atomic.Uint64
+	// searchingSince is the start of the selector's search, or nil if there is none. Router.Peers
+	// reads it without mu, which is held during calls to the Sink.
+	searchingSince atomic.Pointer[time.Time]
 
 	mu       sync.Mutex
 	selector selector
@@ -100,7 +103,8 @@ type Status struct {
 	// Available is false until a member has passed a check, and while none has passed for
 	// protocol.ResponseTimeout.
 	Available bool
-	// TimedOut is true only in the second case.
+	// TimedOut reports that no member has passed a check for protocol.ResponseTimeout. A route that
+	// has only just become active is neither available nor timed out.
 	TimedOut bool
 }
 

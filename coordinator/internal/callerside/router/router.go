@@ -173,8 +173,8 @@ const (
 	// limit depends on the tenant in the client's certificate, so each refusal costs a whole TLS
 	// handshake.
 	fullMemory = 5 * time.Minute
-	// errorLifetime is how long Peers reports an error. It exceeds maxOverloadDelay plus the duration
-	// of a handshake, so a failure that lasts is reported without gaps.
+	// errorLifetime is how long Peers reports an error. It exceeds maxOverloadDelay plus the
+	// duration of a handshake, so a failure that lasts is reported without gaps.
 	errorLifetime = time.Minute
 	// retriesPerElection sets the pause between the attempts of a read or check.
 	retriesPerElection = 10
@@ -478,14 +478,15 @@ func (r *Router) hasConnLocked(id statemachine.NodeID) bool {
 // the seed addresses that failed. After the first connection, it lists only seeds that
 // belong to another cluster or explain an outage. It omits old errors; see currentErrLocked.
 func (r *Router) Peers() (peers []protocol.Peer) {
+	searchStart := r.searchStart()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, id := range slices.Sorted(maps.Keys(r.members)) {
 		m := r.members[id]
-		peers = append(peers, protocol.Peer{Node: id, Name: r.latest.Load().Names[id], Address: m.address, Reachable: m.conn != nil, Err: r.currentErrLocked(m.failure)})
+		peers = append(peers, protocol.Peer{Node: id, Name: r.latest.Load().Names[id], Address: m.address, Reachable: m.conn != nil, Err: r.currentErrLocked(m.failure, searchStart)})
 	}
 	for _, address := range slices.Sorted(maps.Keys(r.seeds)) {
-		if err := r.currentErrLocked(r.seeds[address]); r.reportsSeed(err) {
+		if err := r.currentErrLocked(r.seeds[address], searchStart); r.reportsSeed(err) {
 			peers = append(peers, protocol.Peer{Address: address, Err: err})
 		}
 	}
@@ -494,16 +495,42 @@ func (r *Router) Peers() (peers []protocol.Peer) {
 
 // currentErrLocked returns the error of f, or nil if it is too old to describe the peer.
 //
-// During an outage, a client keeps dialing all members and seeds, and each refuses it with a
+// During an outage, a client keeps dialing all members and seeds, and each is down or gives a
 // diagnosis. Then one member returns, and the client stops dialing the others. If it kept reporting
 // their errors, a timeout ten minutes later would be blamed on that outage. Until its first
 // connection a client never stops dialing, so all errors are current.
-func (r *Router) currentErrLocked(f failure) error {
+//
+// A diagnosis may advise a recovery, so it must not outlast its outage at all. A route searches
+// until its group answers with a quorum, so a diagnosis is current only if it arrived during a
+// search that still continues.
+func (r *Router) currentErrLocked(f failure, searchStart time.Time) error {
+	if !r.Connected() {
+		return f.err
+	}
 	lifetime := errorLifetime + r.cluster.ElectionTimeout // dials can be an election timeout apart
-	if r.Connected() && time.Since(f.failedAt) > lifetime {
+	if time.Since(f.failedAt) > lifetime {
+		return nil
+	}
+	duringSearch := !searchStart.IsZero() && !f.failedAt.Before(searchStart)
+	if !duringSearch && errors.As(f.err, new(protocol.OutageError)) {
 		return nil
 	}
 	return f.err
+}
+
+// searchStart returns the start of the oldest search for a member that is still in progress, or the
+// zero time if there is none.
+func (r *Router) searchStart() (oldest time.Time) {
+	if !r.Connected() {
+		return time.Time{} // there are no routes yet
+	}
+	for _, rt := range r.routes {
+		since := rt.searchingSince.Load()
+		if since != nil && (oldest.IsZero() || since.Before(oldest)) {
+			oldest = *since
+		}
+	}
+	return oldest
 }
 
 // FoundDown reports whether the last attempt to make a first connection has shown that the cluster

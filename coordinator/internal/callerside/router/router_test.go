@@ -335,11 +335,19 @@ func TestRouter_ReportsOnlyCurrentErrors(t *testing.T) {
 		// The client needs only one member, and stops dialing the others.
 		f.restart(1)
 		sleep(10 * election)
+		equal(f, "member", f.serving(), 1)
+		equal(f, "diagnoses after the outage", failures(), 0)
+		equal(f, "peers", len(f.router.Peers()), 3)
+
+		// Other errors say nothing about the quorum, so only their age ends them.
+		f.kill(1, 2, 3)
+		sleep(10 * election)
+		f.restart(1)
+		sleep(10 * election)
+		equal(f, "recent errors", failures(), 2)
 		f.restart(2, 3)
 		sleep(2 * time.Minute)
-		equal(f, "member", f.serving(), 1)
-		equal(f, "errors after the outage", failures(), 0)
-		equal(f, "peers", len(f.router.Peers()), 3)
+		equal(f, "old errors", failures(), 0)
 	})
 }
 

@@ -302,6 +302,15 @@ func (s *selector) passed(now time.Time, id statemachine.NodeID, r rank) {
 	}
 }
 
+// searchingSince returns the start of the search that is in progress, or nil if there is none.
+func (s *selector) searchingSince() *time.Time {
+	if s.state != stateSearching {
+		return nil
+	}
+	since := s.since
+	return &since
+}
+
 // atRest reports whether a call that begins or ends needs no step.
 func (s *selector) atRest() bool {
 	return s.state == stateSteady && s.preferred() == s.view.current.id && len(s.out.standbys) == 0

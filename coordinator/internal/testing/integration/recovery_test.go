@@ -664,6 +664,7 @@ func TestRecovery_SparesExplainOutage(t *testing.T) {
 		d.listed.Store(hostOf(silent), true)
 
 		time.Sleep(4 * time.Second)
+		synctest.Wait() // the spares' first round can end at this very instant
 		client := d.connect()
 		time.Sleep(time.Second)
 		want := "the data of node-2, node-3, node-4 is lost or unreachable; no answer from " + silent.Address() + ".*someone must act"
@@ -678,6 +679,34 @@ func TestRecovery_SparesExplainOutage(t *testing.T) {
 		client = d.connect()
 		time.Sleep(time.Second)
 		require.Regexp(t, "no process has the data.*no answer from "+silent.Address(), client.Status().Outage.String())
+	})
+}
+
+// A client dials a spare only during an outage, so no later dial replaces the spare's diagnosis.
+func TestRecovery_ClientForgetsEndedOutage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const diagnosis = "is lost or unreachable"
+		c := newRecoveryCluster(t)
+		members := c.Nodes()
+		spare := c.AddNode()
+		require.NoError(t, spare.WaitAvailable(harness.Context(t)))
+		client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Seeds = append(cfg.Seeds, spare.Address()) })
+		require.NoError(t, client.WaitAvailable(harness.Context(t)))
+
+		for _, n := range members {
+			n.Kill()
+		}
+		c.WaitFor(t, func() bool { return strings.Contains(client.Status().Outage.String(), diagnosis) })
+		for _, n := range members {
+			n.Restart()
+		}
+		require.NoError(t, client.WaitAvailable(harness.Context(t)))
+
+		c.Isolate(client.ID())
+		_, err := client.TryAcquire(t, "key")
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		require.NotContains(t, err.Error(), diagnosis)
 	})
 }
 
