@@ -64,9 +64,8 @@ func (c *Coordinator) Acquire(ctx context.Context, key string, opts ...AcquireOp
 // The response timeout does not include the setup that a first call needs: resolving names,
 // connecting, and opening a session. If the cluster is down, a new process therefore waits until
 // its first attempt to connect has failed, which takes one DNS lookup and up to about 5 seconds,
-// and then for the timeout. The timeout also starts again, up to three times, when the process
-// gains a connection, so a client's call without a quorum can take 6 seconds or more instead of 3.
-// Use ctx to limit the whole call.
+// and then for the timeout. So does a client that loses its member and dials a silent one: without
+// a quorum, its call can take about 8 seconds instead of 3. Use ctx to limit the whole call.
 func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...AcquireOption) (*Lease, error) {
 	return newLease(c.acquire(ctx, "TryAcquire", []string{key}, true, opts))
 }

@@ -118,7 +118,7 @@ var (
 
 var (
 	errNoResponse = errors.New("timed out waiting for the cluster")
-	errNodeFull   = fmt.Errorf("%w: this process has reached a limit", ErrLimitExceeded)
+	errNodeFull   = fmt.Errorf("%w by this process", ErrLimitExceeded)
 	errKeyFull    = fmt.Errorf("%w: the key has Limits.MaxWaiters waiters", ErrLimitExceeded)
 	errNilFunc    = fmt.Errorf("%w: function is nil", ErrInvalid)
 )

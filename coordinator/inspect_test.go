@@ -2,6 +2,7 @@ package coordinator_test
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"iter"
@@ -57,7 +58,8 @@ func TestLookupRequest(t *testing.T) {
 
 // acquireAndLookUp is the example of "When an acquire fails" in docs/locks.md.
 func acquireAndLookUp(ctx context.Context, c *coordinator.Coordinator, logger *slog.Logger) (*coordinator.Lease, error) {
-	const key, id = "order/4711", "payment-4711"
+	const key = "order/4711"
+	id := rand.Text() // from crypto/rand
 	lease, err := c.Acquire(ctx, key, coordinator.WithRequestID(id), coordinator.WithWaitTimeout(time.Second))
 	var failure *coordinator.Error
 	if errors.As(err, &failure) && failure.Outcome == coordinator.OutcomeUnknown {
@@ -84,7 +86,7 @@ func TestLookupRequest_AfterUnknownOutcome(t *testing.T) {
 		c.Heal()
 		require.NoError(t, c.WaitAvailable(ctx))
 		lease, err := acquireAndLookUp(ctx, n.Coordinator(), logger)
-		require.NoError(t, err, "the same ID can be used again")
+		require.NoError(t, err, "the failed request needs no cleanup")
 		harness.Release(t, lease)
 	})
 }

@@ -13,8 +13,6 @@ func TestQuotaError(t *testing.T) {
 	const askAdmin = ": ask an administrator to check `palisadectl client list`, or to raise the members' "
 	app := statemachine.Process{Client: "app"}
 	for want, q := range map[string]*statemachine.QuotaExceeded{
-		"this process has reached a limit: it uses 4096 distinct TTLs in this group: round computed TTLs": nil,
-
 		"client app uses 50 of its quota of 50 sessions in this group: lock from fewer processes at a time, or raise the members' ClientLimits.MaxSessions": {
 			Resource: sessions, Tenant: app, Used: 50, Quota: 50, Limit: 100,
 		},
@@ -40,4 +38,8 @@ func TestQuotaError(t *testing.T) {
 		require.ErrorIs(t, err, ErrLimitExceeded)
 		require.EqualError(t, err, "limit exceeded: "+want)
 	}
+
+	err := quotaError(nil)
+	require.ErrorIs(t, err, ErrLimitExceeded)
+	require.EqualError(t, err, "limit exceeded by this process: it uses 4096 distinct TTLs in this group: round computed TTLs")
 }

@@ -54,7 +54,10 @@ func leaderlessGroups(node *coordinator.Coordinator) map[int]bool {
 	groups := map[int]bool{}
 	for _, g := range node.Status().Groups {
 		reported := g.Term > 0 // false if a client has only just begun to use the group
-		groups[g.Group] = reported && g.Leader == 0 || slices.Contains(unavailable, g.Group)
+		lostLeader := reported && g.Leader == 0
+		if lostLeader || slices.Contains(unavailable, g.Group) {
+			groups[g.Group] = true
+		}
 	}
 	return groups
 }

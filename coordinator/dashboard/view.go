@@ -188,9 +188,10 @@ type keyRow struct {
 	Key    string `json:"key"`
 	KeyHex string `json:"key_hex"`
 	Group  int    `json:"group"`
-	Held   bool   `json:"held"`
+	Held   bool   `json:"held"` // known to have a holder; false does not mean free
 	// State is that of the oldest lease, except that it is "revoked" if any lease is
-	// revoked, and "reserved" if only a multi-key request blocks the key. See also stateUnconfirmed.
+	// revoked, and "reserved" if only a multi-key request blocks the key. See also
+	// stateUnconfirmed.
 	State       string      `json:"key_state"`
 	Explanation string      `json:"explanation,omitempty"` // why a key without a holder is unavailable
 	leaseRow                // see oldestLease
@@ -210,7 +211,8 @@ type keyRow struct {
 // through which the holder still renews.
 const stateUnconfirmed = "unconfirmed"
 
-// markUnconfirmed changes the state of the key and of its oldest lease, where they have one.
+// markUnconfirmed changes the state of the key and of its oldest lease, where they have one. The
+// key is then no longer known to be held.
 func (k *keyRow) markUnconfirmed() {
 	k.Held = false
 	if k.State != "" {
@@ -622,7 +624,8 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 	}
 	for i, h := range leases[:min(rowsPerPage, len(leases))] {
 		row := d.lease(h, now)
-		if leaderless || i == 0 && isOverdue(&info) {
+		overdue := i == 0 && isOverdue(&info) // only the oldest lease's time is known
+		if leaderless || overdue {
 			row.LeaseState = stateUnconfirmed
 		}
 		v.Leases = append(v.Leases, row)

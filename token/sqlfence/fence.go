@@ -196,7 +196,8 @@ func raiseChecked(ctx context.Context, db database, tx Conn, w token.Write) (fen
 	return previous, previous.check(w)
 }
 
-// raiseUnchecked locks and raises the fence of w, and returns its previous value.
+// raiseUnchecked locks and raises the fence of w, and returns its previous value. The caller must
+// check that value, and then has the same duties as a caller of raiseChecked.
 func raiseUnchecked(ctx context.Context, db database, tx Conn, w token.Write) (fence, error) {
 	previous, err := db.raise(ctx, tx, w)
 	if sqlState(err) == postgresSerializationFailure || mysqlNumber(err) == mysqlRecordChanged {

@@ -222,6 +222,7 @@ func (g *Guard[Tx]) ResetFence(ctx context.Context, r token.Reset) error {
 	}
 	w := token.Write{Resource: r.Resource, Token: r.To}
 	return g.retryOwnTransaction(ctx, func(tx Conn) error {
+		// The raise locks the fence, and creates its row if that has been pruned.
 		previous, err := raiseUnchecked(ctx, g.database, tx, w)
 		if err != nil {
 			return err
