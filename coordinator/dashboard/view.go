@@ -224,10 +224,10 @@ func (k *keyRow) markUnconfirmed() {
 }
 
 // markLeaderless marks the keys of the given groups as unconfirmed.
-func (keys keyRows) markLeaderless(groups map[int]bool) {
-	for i := range keys {
-		if groups[keys[i].Group] {
-			keys[i].markUnconfirmed()
+func (rows keyRows) markLeaderless(groups map[int]bool) {
+	for i := range rows {
+		if groups[rows[i].Group] {
+			rows[i].markUnconfirmed()
 		}
 	}
 }
