@@ -7,6 +7,7 @@ STEPS := test build_modules lint api simulation integration postgres \
 
 check:
 	@bash .ci/run
+	@bash .ci/run build_modules
 
 $(STEPS):
 	@bash .ci/run $@
