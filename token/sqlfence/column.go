@@ -46,7 +46,7 @@ func RequireRowsAffected(result sql.Result, err error) error {
 		return fmt.Errorf("%w: row count unavailable: %w", token.ErrUnknownOutcome, err)
 	}
 	if rows < 1 {
-		return fmt.Errorf("%w: stale token or missing row", ErrNotWritten)
+		return fmt.Errorf("%w: the row is missing, or its fence rejects the token", ErrNotWritten)
 	}
 	return nil
 }

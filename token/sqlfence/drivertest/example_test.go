@@ -245,6 +245,6 @@ func Example_fenceColumn() {
 	fmt.Println(set("eve", 0, 34))
 	// Output:
 	// <nil>
-	// sqlfence: not written: stale token or missing row
-	// sqlfence: not written: stale token or missing row
+	// sqlfence: not written: the row is missing, or its fence rejects the token
+	// sqlfence: not written: the row is missing, or its fence rejects the token
 }
