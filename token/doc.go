@@ -50,8 +50,8 @@
 //  6. A failed write still raises the fence, because it may have been partly
 //     applied. Transactional guards roll back both instead.
 //  7. Guards look up the idempotency key before they check the token. If the
-//     operation was already applied, they return the original receipt, even for a
-//     stale token. [ErrStale] would wrongly imply that it was not applied.
+//     operation was already applied, they report success, even for a stale token.
+//     [ErrStale] would wrongly imply that it was not applied.
 //  8. A replayed operation raises the fence like any other write.
 //  9. A holder that reads before it writes must raise the fence before reading.
 //     Otherwise the previous holder can still write after the read.

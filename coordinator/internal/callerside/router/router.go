@@ -495,14 +495,17 @@ func (r *Router) Peers() (peers []protocol.Peer) {
 
 // currentErrLocked returns the error of f, or nil if it is too old to describe the peer.
 //
-// During an outage, a client keeps dialing all members and seeds, and each is down or gives a
-// diagnosis. Then one member returns, and the client stops dialing the others. If it kept reporting
-// their errors, a timeout ten minutes later would be blamed on that outage. Until its first
-// connection a client never stops dialing, so all errors are current.
+// During an outage, a client keeps dialing all members and seeds, and each dial fails. Then one
+// member returns, and the client stops dialing the others. If it kept reporting their errors, a
+// timeout ten minutes later would be blamed on that outage. So an error expires.
 //
-// A diagnosis may advise a recovery, so it must not outlast its outage at all. A route searches
-// until its group answers with a quorum, so a diagnosis is current only if it arrived during a
-// search that still continues.
+// A diagnosis, which is a protocol.OutageError, must expire sooner. Suppose that a spare gives one
+// that advises a recovery. The members return, and seconds later the client is cut off. Its errors
+// would now advise the recovery of a healthy cluster. So a diagnosis is current only if it arrived
+// during a search for a member that still continues.
+//
+// Until its first connection, a client never stops dialing. Each error is then from the last round
+// of dials, which is at most maxOverloadDelay before the next.
 func (r *Router) currentErrLocked(f failure, searchStart time.Time) error {
 	if !r.Connected() {
 		return f.err

@@ -682,7 +682,7 @@ func TestRecovery_SparesExplainOutage(t *testing.T) {
 	})
 }
 
-// A client dials a spare only during an outage, so no later dial replaces the spare's diagnosis.
+// Once the members return, the client stops dialing the spare, so nothing replaces its diagnosis.
 func TestRecovery_ClientForgetsEndedOutage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
