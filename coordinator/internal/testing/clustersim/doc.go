@@ -101,7 +101,8 @@
 // The cluster may then lose acknowledged state: all disks are wiped, or a restored copy and a stale
 // member form a quorum. Tokens must still rise, but leases from before such a loss may overlap
 // later ones, unless ephemeral disks were wiped. Clients must follow a rebuilt cluster without a
-// restart. If logs conflict, the cluster must recover, by itself or on a command. See loss_test.go.
+// restart. If logs conflict, the cluster must recover, by itself or on a command. See loss_test.go,
+// where run.missedConflict has the one exception.
 //
 // Throughout, testcluster.Monitor checks the messages between replicas against the safety
 // properties of Raft, and that no vote, acknowledgment, commit or apply precedes its sync. At the

@@ -168,7 +168,7 @@ func (r *run) splitHistory() {
 		r.work(third, copied)
 		third.process.stopWorkers()
 	}
-	lostTerms := terms(third)
+	lostGroups := third.process.Coordinator.Status().Groups
 	r.network.Isolate(third.address)
 	third.SetFaults(func(f *testcluster.Faults) { f.Paused = true })
 	r.crash(copied, afterKill)
@@ -186,12 +186,54 @@ func (r *run) splitHistory() {
 			_ = lease.ReleaseAsync() // its group may not be among them
 		}
 	} else {
-		r.continueWithout(lost, lostTerms, copied, stale)
+		r.continueWithout(lost, lostGroups, copied, stale)
 	}
 
 	r.logf("resume %v", third)
 	r.heal()
 	r.recoverFromConflict()
+	if r.missedConflict(third, lostGroups) {
+		r.logf("  %v could compare only the term of its last entry", third)
+		r.crash(third, afterKill)
+		r.replaceDisk(third)
+		r.heal()
+	} else {
+		r.checkRepaired(third, lost)
+	}
+	for _, lease := range lost {
+		_ = lease.ReleaseAsync()
+	}
+	if r.avoids(clientOutlivesSplit) {
+		for _, n := range append(slices.Clone(r.clients), r.admin) {
+			r.crash(n, afterKill)
+			r.start(n)
+		}
+	}
+	r.reached.add("data loss: split history", 1)
+}
+
+// missedConflict reports whether third has met the limit that docs/guarantees.md states under "After
+// a loss of data". lostGroups is its status at the end of the lost history.
+//
+//  1. The stale member leads a group. When it stops, the other two elect a leader for term 22, and
+//     commit entries 7 to 9.
+//  2. The copy does not remember that election. It wins term 22, and commits other entries 7 to 9.
+//  3. A snapshot replaces the new leader's entries up to exactly 9, so it no longer has their keys.
+//  4. The third member returns. Its entry 9 has the term that the leader names, so it appends the
+//     new history to the lost one. No member reports a conflict, and its state stays different.
+func (r *run) missedConflict(third *node, lostGroups []coordinator.GroupStatus) bool {
+	if r.SnapshotEntries == 0 || r.countConflicts() != r.conflicts {
+		return false
+	}
+	return slices.ContainsFunc(r.network.Monitor.SentWithoutKey(), func(e testcluster.PreviousEntry) bool {
+		return e.To == third.id && slices.ContainsFunc(lostGroups, func(g coordinator.GroupStatus) bool {
+			return g.Group == e.Group && g.Term == e.Term && g.AppliedIndex == e.Index
+		})
+	})
+}
+
+// checkRepaired checks that third serves the new history, and that the lost leases end.
+func (r *run) checkRepaired(third *node, lost []*coordinator.Lease) {
 	r.eventually(fmt.Sprint("repair ", third), func(ctx context.Context) error {
 		status := third.process.Coordinator.Status()
 		require.NoError(r.t, status.Err, "the process on %v", third)
@@ -208,23 +250,13 @@ func (r *run) splitHistory() {
 		}
 		return third.process.Coordinator.Status().Member.Err
 	})
-	for _, lease := range lost {
-		_ = lease.ReleaseAsync()
-	}
-	if r.avoids(clientOutlivesSplit) {
-		for _, n := range append(slices.Clone(r.clients), r.admin) {
-			r.crash(n, afterKill)
-			r.start(n)
-		}
-	}
-	r.reached.add("data loss: split history", 1)
 }
 
-// continueWithout starts two members, and makes every group continue on them. lost and lostTerms
-// are from the history that they lack.
-func (r *run) continueWithout(lost []*coordinator.Lease, lostTerms []uint64, copied, stale *node) {
+// continueWithout starts two members, and makes every group continue on them. lost and
+// lostGroups are from the history that they lack.
+func (r *run) continueWithout(lost []*coordinator.Lease, lostGroups []coordinator.GroupStatus, copied, stale *node) {
 	r.startQuorum(copied, stale)
-	for r.SnapshotEntries != 0 && !allAbove(terms(stale), lostTerms) && r.avoids(splitWithLaterTerm) {
+	for r.SnapshotEntries != 0 && !hasLaterTerms(stale, lostGroups) && r.avoids(splitWithLaterTerm) {
 		r.crash(copied, afterKill)
 		r.crash(stale, afterKill)
 		r.startQuorum(copied, stale)
@@ -282,16 +314,10 @@ func (r *run) startQuorum(members ...*node) {
 	}
 }
 
-// terms returns the term of each group, as known on n.
-func terms(n *node) (terms []uint64) {
-	for _, g := range n.process.Coordinator.Status().Groups {
-		terms = append(terms, g.Term)
-	}
-	return terms
-}
-
-func allAbove(a, b []uint64) bool {
-	return slices.EqualFunc(a, b, func(x, y uint64) bool { return x > y })
+// hasLaterTerms reports whether n knows a later term than the given one in every group.
+func hasLaterTerms(n *node, groups []coordinator.GroupStatus) bool {
+	isLater := func(a, b coordinator.GroupStatus) bool { return a.Term > b.Term }
+	return slices.EqualFunc(n.process.Coordinator.Status().Groups, groups, isLater)
 }
 
 // endLeasesAt changes a history so that the leases that were granted before a loss of state may end

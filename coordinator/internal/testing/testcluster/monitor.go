@@ -32,6 +32,14 @@ type Monitor struct {
 	downAt         map[coordinator.NodeID]time.Time // when one of its addresses last refused a connection, or its process exited
 	snapshots      map[[2]coordinator.NodeID]int    // by sender and recipient; see checkAcknowledgment
 	takeovers      map[coordinator.NodeID]int       // see TakeoverRequests
+	withoutKey     []PreviousEntry                  // see SentWithoutKey
+}
+
+// PreviousEntry names the entry that precedes the entries of a Replicate message.
+type PreviousEntry struct {
+	To          coordinator.NodeID
+	Group       int
+	Index, Term uint64
 }
 
 // raftGroupID distinguishes the groups of different clusters, such as those before and after
@@ -75,12 +83,32 @@ func NodeOf(replica uint64) coordinator.NodeID {
 
 // observe checks a Raft message that a running process has sent.
 func (o *Monitor) observe(deployment uint64, m raftpb.Message) {
+	if m.Type == raftpb.Replicate && m.HintHigh != m.LogIndex { // see raftnode.addPreviousKey
+		o.observeMissingKey(m)
+	}
 	o.checkGroup(raftGroupID{deployment, m.ShardID}, func(g *raftGroup) error {
 		if err := o.check(g, m); err != nil {
 			return fmt.Errorf("%v from node %d to node %d in term %d: %w", m.Type, NodeOf(m.From), NodeOf(m.To), m.Term, err)
 		}
 		return nil
 	})
+}
+
+func (o *Monitor) observeMissingKey(m raftpb.Message) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.split {
+		entry := PreviousEntry{To: NodeOf(m.To), Group: int(m.ShardID), Index: m.LogIndex, Term: m.LogTerm}
+		o.withoutKey = append(o.withoutKey, entry)
+	}
+}
+
+// SentWithoutKey returns the previous entries that leaders have named only by index and term during
+// the present split. A leader does so if a snapshot has replaced its entry.
+func (o *Monitor) SentWithoutKey() []PreviousEntry {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return slices.Clone(o.withoutKey)
 }
 
 // observeHeartbeat checks an extra heartbeat like any other.
@@ -127,6 +155,7 @@ func (o *Monitor) SetSplit(split bool) {
 	defer o.mu.Unlock()
 	o.split = split
 	clear(o.groups)
+	o.withoutKey = nil
 }
 
 // checkGroup calls check with the lock held, and reports the first violation.
