@@ -212,8 +212,8 @@ func (r *run) splitHistory() {
 	r.reached.add("data loss: split history", 1)
 }
 
-// missedConflict reports whether third has met the limit that docs/guarantees.md states under "After
-// a loss of data". lostGroups is its status at the end of the lost history.
+// missedConflict reports whether third has met the limit that docs/guarantees.md states under
+// "After a loss of data". lostGroups is its status at the end of the lost history.
 //
 //  1. The stale member leads a group. When it stops, the other two elect a leader for term 22, and
 //     commit entries 7 to 9.
