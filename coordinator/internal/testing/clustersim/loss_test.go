@@ -158,6 +158,7 @@ func (r *run) splitHistory() {
 	r.logf("split the history: copy %v, stop %v, pause %v", copied, stale, third)
 	synctest.Wait() // see copyDisk
 	image := r.copyDisk(copied, afterKill)
+	copiedGroups := copied.process.Coordinator.Status().Groups
 	r.crash(stale, afterKill)
 
 	var lost []*coordinator.Lease
@@ -192,7 +193,7 @@ func (r *run) splitHistory() {
 	r.logf("resume %v", third)
 	r.heal()
 	r.recoverFromConflict()
-	if r.missedConflict(third, lostGroups) {
+	if r.missedConflict(third, copiedGroups, lostGroups) {
 		r.logf("  %v could compare only the term of its last entry", third)
 		r.crash(third, afterKill)
 		r.replaceDisk(third)
@@ -213,7 +214,8 @@ func (r *run) splitHistory() {
 }
 
 // missedConflict reports whether third has met the limit that docs/guarantees.md states under
-// "After a loss of data". lostGroups is its status at the end of the lost history.
+// "After a loss of data". copiedGroups and lostGroups are the groups at the start and at the end of
+// the lost history.
 //
 //  1. The stale member leads a group. When it stops, the other two elect a leader for term 22, and
 //     commit entries 7 to 9.
@@ -221,15 +223,19 @@ func (r *run) splitHistory() {
 //  3. A snapshot replaces the new leader's entries up to exactly 9, so it no longer has their keys.
 //  4. The third member returns. Its entry 9 has the term that the leader names, so it appends the
 //     new history to the lost one. No member reports a conflict, and its state stays different.
-func (r *run) missedConflict(third *node, lostGroups []coordinator.GroupStatus) bool {
+func (r *run) missedConflict(third *node, copiedGroups, lostGroups []coordinator.GroupStatus) bool {
 	if r.SnapshotEntries == 0 || r.countConflicts() != r.conflicts {
 		return false
 	}
-	return slices.ContainsFunc(r.network.Monitor.SentWithoutKey(), func(e testcluster.PreviousEntry) bool {
-		return e.To == third.id && slices.ContainsFunc(lostGroups, func(g coordinator.GroupStatus) bool {
-			return g.Group == e.Group && g.Term == e.Term && g.AppliedIndex == e.Index
-		})
-	})
+	withoutKey := r.network.Monitor.SentWithoutKey()
+	for i, lost := range lostGroups {
+		electedAfterCopy := lost.Term > copiedGroups[i].Term
+		last := testcluster.PreviousEntry{To: third.id, Group: lost.Group, Index: lost.AppliedIndex, Term: lost.Term}
+		if electedAfterCopy && slices.Contains(withoutKey, last) {
+			return true
+		}
+	}
+	return false
 }
 
 // checkRepaired checks that third serves the new history, and that the lost leases end.
