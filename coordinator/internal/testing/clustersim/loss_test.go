@@ -148,7 +148,8 @@ func (r *run) rebuildCluster() {
 
 // splitHistory lets a restored copy and a stale member continue without the entries that the third
 // member has committed. That member then returns. If the status names a conflict, the command
-// that it gives must repair the cluster. The leases of the lost history must end.
+// that it gives must repair the cluster. If the members cannot find the conflict (see
+// missedConflict), an empty disk must repair that member. The leases of the lost history must end.
 func (r *run) splitHistory() {
 	r.reconfigure()
 	r.processes = r.size // a spare would replace the stale member
@@ -193,14 +194,10 @@ func (r *run) splitHistory() {
 	r.logf("resume %v", third)
 	r.heal()
 	r.recoverFromConflict()
-	if r.missedConflict(third, copiedGroups, lostGroups) {
-		r.logf("  %v could compare only the term of its last entry", third)
-		r.crash(third, afterKill)
-		r.replaceDisk(third)
-		r.heal()
-	} else {
-		r.checkRepaired(third, lost)
+	if missed := r.missedConflict(third, copiedGroups, lostGroups); len(missed) > 0 {
+		third = r.replaceDiverged(third, missed)
 	}
+	r.checkRepaired(third, lost)
 	for _, lease := range lost {
 		_ = lease.ReleaseAsync()
 	}
@@ -213,29 +210,53 @@ func (r *run) splitHistory() {
 	r.reached.add("data loss: split history", 1)
 }
 
-// missedConflict reports whether third has met the limit that docs/guarantees.md states under
-// "After a loss of data". copiedGroups and lostGroups are the groups at the start and at the end of
-// the lost history.
+// missedConflict returns the groups in which third has met the limit that docs/guarantees.md states
+// under "After a loss of data". copiedGroups and lostGroups are the groups at the start and at the
+// end of the lost history.
 //
 //  1. The stale member leads a group. When it stops, the other two elect a leader for term 22, and
 //     commit entries 7 to 9.
 //  2. The copy does not remember that election. It wins term 22, and commits other entries 7 to 9.
+//     They keep that term when the group continues in a later one.
 //  3. A snapshot replaces the new leader's entries up to exactly 9, so it no longer has their keys.
 //  4. The third member returns. Its entry 9 has the term that the leader names, so it appends the
 //     new history to the lost one. No member reports a conflict, and its state stays different.
-func (r *run) missedConflict(third *node, copiedGroups, lostGroups []coordinator.GroupStatus) bool {
+func (r *run) missedConflict(third *node, copiedGroups, lostGroups []coordinator.GroupStatus) []int {
 	if r.SnapshotEntries == 0 || r.countConflicts() != r.conflicts {
-		return false
+		return nil
 	}
+	var missed []int
 	withoutKey := r.network.Monitor.SentWithoutKey()
-	for i, lost := range lostGroups {
-		electedAfterCopy := lost.Term > copiedGroups[i].Term
-		last := testcluster.PreviousEntry{To: third.id, Group: lost.Group, Index: lost.AppliedIndex, Term: lost.Term}
-		if electedAfterCopy && slices.Contains(withoutKey, last) {
-			return true
+	for i, group := range lostGroups {
+		if group.Term == copiedGroups[i].Term {
+			continue // without the election of step 1, the histories share no term after the copy
+		}
+		// The log of third may end after the last entry that it had applied.
+		matchesLostLog := func(e testcluster.PreviousEntry) bool {
+			return e.To == third.id && e.Group == group.Group && e.Term == group.Term && e.Index >= group.AppliedIndex
+		}
+		if slices.ContainsFunc(withoutKey, matchesLostLog) {
+			missed = append(missed, group.Group)
 		}
 	}
-	return false
+	return missed
+}
+
+// replaceDiverged gives third an empty disk, as docs/guarantees.md advises after a missed conflict,
+// and returns the new node. It first checks the replicas of the other groups, which the disk holds
+// too.
+func (r *run) replaceDiverged(third *node, missed []int) *node {
+	r.logf("  %v could compare only terms in groups %v", third, missed)
+	require.NoError(r.t, third.process.Coordinator.Status().Err, "the process on %v", third)
+	for group := 1; group <= r.Groups; group++ {
+		if !slices.Contains(missed, group) {
+			r.eventually(fmt.Sprint("compare group ", group), func(context.Context) error { return r.compareReplicas(group) })
+		}
+	}
+	r.crash(third, afterKill)
+	empty := r.replaceDisk(third)
+	r.heal()
+	return empty
 }
 
 // checkRepaired checks that third serves the new history, and that the lost leases end.

@@ -104,7 +104,8 @@ func (o *Monitor) observeMissingKey(m raftpb.Message) {
 }
 
 // SentWithoutKey returns the previous entries that leaders have named only by index and term during
-// the present split. A leader does so if a snapshot has replaced its entry.
+// the present split. The usual cause is that a snapshot has replaced the leader's entry, but the
+// monitor does not verify that.
 func (o *Monitor) SentWithoutKey() []PreviousEntry {
 	o.mu.Lock()
 	defer o.mu.Unlock()
