@@ -192,8 +192,13 @@ func (r *run) checkSettled() {
 	r.countRepairs(r.checkPlacement())
 	r.checkSharedLeaders()
 	for group := 1; group <= r.Groups; group++ {
-		r.eventually(fmt.Sprint("apply the same entries in group ", group), func(context.Context) error { return r.compareReplicas(group) })
+		r.checkReplicas(group)
 	}
+}
+
+// checkReplicas waits until the replicas of a group are at one index, and checks that they agree.
+func (r *run) checkReplicas(group int) {
+	r.eventually(fmt.Sprint("apply the same entries in group ", group), func(context.Context) error { return r.compareReplicas(group) })
 }
 
 // compareReplicas fails the run if two replicas differ at the same index. It returns an error

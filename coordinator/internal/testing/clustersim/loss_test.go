@@ -218,7 +218,8 @@ func (r *run) splitHistory() {
 //     commit entries 7 to 9.
 //  2. The copy does not remember that election. It wins term 22, and commits other entries 7 to 9.
 //     They keep that term when the group continues in a later one.
-//  3. A snapshot replaces the new leader's entries up to exactly 9, so it no longer has their keys.
+//  3. A snapshot replaces the new leader's entries up to exactly 9. The leader no longer has the
+//     random proposal keys that tell entries of one index and term apart (see raftnode.entryID).
 //  4. The third member returns. Its entry 9 has the term that the leader names, so it appends the
 //     new history to the lost one. No member reports a conflict, and its state stays different.
 func (r *run) missedConflict(third *node, copiedGroups, lostGroups []coordinator.GroupStatus) []int {
@@ -228,10 +229,11 @@ func (r *run) missedConflict(third *node, copiedGroups, lostGroups []coordinator
 	var missed []int
 	withoutKey := r.network.Monitor.SentWithoutKey()
 	for i, group := range lostGroups {
-		if group.Term == copiedGroups[i].Term {
+		if group.Term <= copiedGroups[i].Term {
 			continue // without the election of step 1, the histories share no term after the copy
 		}
-		// The log of third may end after the last entry that it had applied.
+		// The conflict is missed at the last entry of third's log. The status gives only the
+		// applied index, and third may have stored further entries before it was paused.
 		matchesLostLog := func(e testcluster.PreviousEntry) bool {
 			return e.To == third.id && e.Group == group.Group && e.Term == group.Term && e.Index >= group.AppliedIndex
 		}
@@ -243,14 +245,14 @@ func (r *run) missedConflict(third *node, copiedGroups, lostGroups []coordinator
 }
 
 // replaceDiverged gives third an empty disk, as docs/guarantees.md advises after a missed conflict,
-// and returns the new node. It first checks the replicas of the other groups, which the disk holds
-// too.
+// and returns the new node. That discards third's replicas of all groups, and would hide a
+// difference in a group that is not among missed. So it first checks those groups.
 func (r *run) replaceDiverged(third *node, missed []int) *node {
 	r.logf("  %v could compare only terms in groups %v", third, missed)
 	require.NoError(r.t, third.process.Coordinator.Status().Err, "the process on %v", third)
 	for group := 1; group <= r.Groups; group++ {
 		if !slices.Contains(missed, group) {
-			r.eventually(fmt.Sprint("compare group ", group), func(context.Context) error { return r.compareReplicas(group) })
+			r.checkReplicas(group)
 		}
 	}
 	r.crash(third, afterKill)
