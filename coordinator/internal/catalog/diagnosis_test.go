@@ -74,7 +74,7 @@ func TestRecoveryCheck_WarnsOfLastingObstacles(t *testing.T) {
 	}
 }
 
-func TestRoundUptime_ChangesThreeTimes(t *testing.T) {
+func TestRoundUptime_ChangesRarely(t *testing.T) {
 	var reported []time.Duration
 	for uptime := time.Second; ; {
 		rounded, validFor := RoundUptime(uptime)
@@ -84,7 +84,7 @@ func TestRoundUptime_ChangesThreeTimes(t *testing.T) {
 		}
 		uptime += validFor
 	}
-	require.Equal(t, []time.Duration{0, time.Minute, 5 * time.Minute, time.Hour}, reported)
+	require.Equal(t, []time.Duration{0, time.Minute, 5 * time.Minute, 10 * time.Minute, time.Hour}, reported)
 }
 
 func TestChecksRecovery_NeedsVoteAndQuorum(t *testing.T) {

@@ -22,6 +22,15 @@ import (
 //   - They get their votes back after a repair; see improveMembers.
 //
 // A bad release then also reaches the voters last.
+//
+// The preference must not take votes from stable processes and give them to ones that crash:
+//
+//  1. Pods 0 and 1 crash every few minutes. Pods 3 and 4 replace them.
+//  2. Pods 0 and 1 restart, and get their votes back.
+//  3. One crashes before the other has been replaced again, and the quorum is lost.
+//
+// So a preferred spare replaces a working member only after stableUptime, and is not chosen before
+// a spare that has run for much longer.
 
 // isPreferred reports whether m seems to be among the first Size pods of a StatefulSet: its storage
 // is persistent, and its name ends with a hyphen and a number below Size.

@@ -153,7 +153,7 @@ func (c *cluster) injectFault(node NodeID, group int) {
 	case n < 6 && d != nil:
 		d.MachineVersion++
 		d.Stopping = n == 4
-		d.Uptime = provenUptime
+		d.Uptime = stableUptime
 		d.Name = pick(c.rng, []string{"", fmt.Sprint("pod-", node-1)}) // see isPreferred
 		d.Zone = c.zoneOf[pick(c.rng, []NodeID{node, node, node, 1})]
 		d.Draining, c.rafts[group].leader = n == 3, 0

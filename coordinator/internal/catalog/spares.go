@@ -26,12 +26,15 @@ const (
 	maxChosenLast = 16
 	// provenUptime is how long a process must run to count as proven.
 	provenUptime = time.Minute
+	// stableUptime is how long a preferred spare must run before it replaces a working member; see
+	// preferred.go. The kubelet forgets the crashes of a container after the same time.
+	stableUptime = 10 * time.Minute
 )
 
 // RoundUptime returns the value for Report.Uptime, and the time until that changes. It rounds down
 // to one of a few steps, because each change of a report is sent to all members.
 func RoundUptime(uptime time.Duration) (rounded, validFor time.Duration) {
-	for _, step := range []time.Duration{provenUptime, 5 * time.Minute, time.Hour} {
+	for _, step := range []time.Duration{provenUptime, 5 * time.Minute, stableUptime, time.Hour} {
 		if uptime < step {
 			return rounded, step - uptime
 		}
@@ -91,8 +94,8 @@ func (c *Catalog) sharingZone(zone string, except NodeID) int {
 //  2. D and E replace A and B, although spares of the old release are running.
 //  3. D and E die, and with them the quorum.
 //
-// Of two spares in equally good zones, a preferred one is better. Failing that, the older is, in
-// case the release dies later.
+// Of two spares in equally good zones, the older is better, in case the release dies later or the
+// other keeps crashing. Failing that, a preferred one is.
 func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) {
 	if i := slices.IndexFunc(c.Members, func(m Member) bool { return c.canReinstate(m, reports) }); i >= 0 {
 		c.Members[i].Exchange = ""
@@ -109,8 +112,8 @@ func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) 
 			falseFirst(reports[a.ID].Draining, reports[b.ID].Draining),
 			falseFirst(!reports[a.ID].isProven(), !reports[b.ID].isProven()),
 			cmp.Compare(c.sharingZone(a.Zone, replaced), c.sharingZone(b.Zone, replaced)),
-			c.preferredFirst(a, b),
 			cmp.Compare(reports[b.ID].Uptime, reports[a.ID].Uptime),
+			c.preferredFirst(a, b),
 		)
 	})
 	c.addMember(best)

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"time"
 )
 
 const (
@@ -87,7 +88,7 @@ func (c *Catalog) improveMembers(reports Reports, times Times) bool {
 	members := slices.SortedStableFunc(slices.Values(c.Members), preferredLast)
 	for _, spare := range spares {
 		for _, m := range members {
-			reason := c.improvementReason(m, spare)
+			reason := c.improvementReason(m, spare, reports[spare.ID].Uptime)
 			if reason == "" {
 				continue
 			}
@@ -102,8 +103,9 @@ func (c *Catalog) improveMembers(reports Reports, times Times) bool {
 	return false
 }
 
-// improvementReason says why spare would be a better member than m, or returns "".
-func (c *Catalog) improvementReason(m, spare Member) string {
+// improvementReason says why spare, which has run for uptime, would be a better member than m, or
+// returns "".
+func (c *Catalog) improvementReason(m, spare Member, uptime time.Duration) string {
 	if spare.Ephemeral != m.Ephemeral || spare.Zone == "" && m.Zone != "" {
 		return ""
 	}
@@ -114,7 +116,8 @@ func (c *Catalog) improvementReason(m, spare Member) string {
 			return fmt.Sprintf("it shares zone %s with another member", m.Zone)
 		}
 	}
-	if sharingAfter <= sharingBefore && c.isPreferred(spare) && !c.isPreferred(m) {
+	outranks := c.isPreferred(spare) && !c.isPreferred(m) && uptime >= stableUptime
+	if sharingAfter <= sharingBefore && outranks {
 		return fmt.Sprintf("it is not among the first %d pods", c.Size)
 	}
 	return ""

@@ -275,7 +275,7 @@ func TestDeployment_FirstPodsKeepQuorum(t *testing.T) {
 	testutil.Integration(t)
 	for name, tt := range map[string]struct{ restart, afterRollout time.Duration }{
 		"prompt restarts": {restart: time.Second},
-		"slow restarts":   {restart: 2 * member.DefaultReplaceAfter, afterRollout: 2 * time.Minute},
+		"slow restarts":   {restart: 2 * member.DefaultReplaceAfter, afterRollout: 11 * time.Minute},
 	} {
 		runInBubble(t, name, func(t *testing.T) {
 			d := newDeployment(t)
