@@ -27,7 +27,8 @@ import (
 )
 
 const (
-	// Timeout limits one question, including the dial.
+	// Timeout limits one question, including the dial. Starved processes get longer, unless
+	// Client.Strict is set; see netstream.Endpoint.Extend.
 	Timeout = 10 * time.Second
 	// MaxPromise limits Question.PromiseFor.
 	MaxPromise = catalog.PromiseElections * protocol.MaxElectionTimeout
@@ -122,6 +123,8 @@ type Client struct {
 	Seeds []string
 	// Timeout replaces the package's Timeout unless it is zero.
 	Timeout time.Duration
+	// Strict keeps a scheduling delay from extending a question beyond the package's Timeout.
+	Strict bool
 
 	// The remaining fields are nil in a process that is not a node.
 
@@ -233,7 +236,11 @@ func (c Client) askAll(ctx context.Context, round catalog.Round, q Question) cat
 
 // Ask sends q to one address.
 func (c Client) Ask(ctx context.Context, address string, q Question) (catalog.Answer, error) {
-	limited, cancel := context.WithTimeout(ctx, c.Endpoint.Extend(cmp.Or(c.Timeout, Timeout)))
+	timeout := c.Endpoint.Extend(cmp.Or(c.Timeout, Timeout))
+	if c.Strict {
+		timeout = min(timeout, Timeout)
+	}
+	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	stream, _, err := c.Endpoint.Dial(limited, address, protocol.ServiceSeeds, Encode(q))
 	if err != nil && limited.Err() != nil {

@@ -272,21 +272,38 @@ type series struct {
 	logged   catalog.Diagnosis // the outage that was last logged, without its progress
 	loggedAt time.Time
 
+	hadQuorum time.Time // the start of the series, or of the last round that began with a quorum
 	downSince time.Time // the end of the first of the latest rounds that found the cluster down, or zero
 }
 
 // makeRound makes the next round of s, and acts on it.
+//
+// While the node's cluster may have leases, a scheduling delay does not extend the round's questions
+// beyond seeds.Timeout. Otherwise:
+//
+//  1. A Service switches to new processes, which bootstrap a cluster and begin its wait. It also
+//     lists a dead address.
+//  2. An old member finds that cluster. It is starved, so its round waits minutes for that address.
+//  3. Only its next round says that it may yield. By then the wait has ended, and both clusters
+//     grant the same keys.
+//
+// That history also holds for a member that loses its quorum for a moment as a round begins. Any
+// other process needs the longer timeout, or it could not join or recover a starved cluster.
 func (g *Gate) makeRound(s *series) catalog.Round {
 	client := g.SeedsClient()
 	if s.began.IsZero() {
 		s.began = time.Now()
+		s.hadQuorum = s.began
 		client.Timeout = outageLogDelay
 	}
 	q := seeds.Question{From: g.cfg.Address.String()}
-	if c := g.cfg.Identity.State().Catalog; c.HasQuorum(g.Reports()) && q.From != "" {
+	c := g.cfg.Identity.State().Catalog
+	if c.HasQuorum(g.Reports()) && q.From != "" {
+		s.hadQuorum = time.Now()
 		q.Cluster = c.ID
 		q.MayYield = s.decider.MayYield()
 	}
+	client.Strict = c != nil && time.Since(s.hadQuorum) < c.MaxTTL
 	round := client.Round(g.ctx, q)
 	self := g.describe()
 	decision := s.decider.Decide(round, self)

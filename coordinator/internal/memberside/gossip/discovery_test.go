@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -45,6 +46,26 @@ func TestGate_StoresProgressUntilMajorityReturns(t *testing.T) {
 	})
 }
 
+func TestGate_RoundIsNotExtendedWhileLeasesMayExist(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		const silent = "silent:1"
+		cl.seeds = []string{silent}
+		cl.network.Isolate(silent)
+		cl.schedulingDelay = 2 * time.Second
+		one := cl.start(1)
+		var s series
+		roundTime := func() time.Duration {
+			round := one.makeRound(&s)
+			return round.Ended.Sub(round.Began)
+		}
+		require.Equal(t, seeds.Timeout, roundTime(), "the quorum may have been lost a moment ago")
+		time.Sleep(cl.catalog.MaxTTL)
+		require.Greater(t, roundTime(), seeds.Timeout, "all leases have ended")
+		cl.start(2)
+		require.Equal(t, seeds.Timeout, roundTime(), "the quorum is back")
+	})
+}
+
 func TestGate_FoundDownNeedsConsecutiveRounds(t *testing.T) {
 	g := &Gate{cfg: Config{Seeds: NewSeeds(nil)}}
 	var s series
@@ -57,13 +78,13 @@ func TestGate_FoundDownNeedsConsecutiveRounds(t *testing.T) {
 }
 
 func TestSeeds_ProblemEndsForGood(t *testing.T) {
-	seeds := NewSeeds([]string{address(1)})
-	require.ErrorIs(t, seeds.Problem(), errAskingSeeds)
-	g := &Gate{cfg: Config{Seeds: seeds, OnChange: func() {}}}
+	s := NewSeeds([]string{address(1)})
+	require.ErrorIs(t, s.Problem(), errAskingSeeds)
+	g := &Gate{cfg: Config{Seeds: s, OnChange: func() {}}}
 	unlisted := errors.New("unlisted")
 	for _, round := range []struct{ found, want error }{{unlisted, unlisted}, {nil, nil}, {unlisted, nil}} {
 		g.recordStartCheck(&series{}, catalog.StartCheck{SeedsErr: round.found}, time.Now())
-		require.Equal(t, round.want, seeds.Problem())
+		require.Equal(t, round.want, s.Problem())
 	}
 }
 

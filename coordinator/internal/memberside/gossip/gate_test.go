@@ -46,6 +46,8 @@ type cluster struct {
 	catalog *catalog.Catalog
 	dirs    map[catalog.NodeID]string
 	seeds   []string // of the nodes that start later
+
+	schedulingDelay time.Duration // that all nodes report to their endpoints
 }
 
 func address(id catalog.NodeID) string { return fmt.Sprintf("node-%d:1", id) }
@@ -95,6 +97,8 @@ func (cl *cluster) endpoint(id catalog.NodeID, at string) *netstream.Endpoint {
 		Identity: transport.Identity{Cluster: "test", Node: uint64(id)},
 		TLS:      transport.Insecure,
 		Network:  cl.network.Host(at),
+
+		SchedulingDelay: func() time.Duration { return cl.schedulingDelay },
 	})
 	require.NoError(cl.t, err)
 	cl.t.Cleanup(endpoint.Close)
