@@ -33,6 +33,8 @@ type fakeMember struct {
 	health atomic.Pointer[protocol.Health] // nil if healthy
 	ready  atomic.Bool
 
+	resignTimeout time.Duration // of the call of Resign; read it after Close
+
 	// The test goroutine may set these between calls.
 	acceptErr     error
 	applyingSince time.Time
@@ -86,6 +88,11 @@ func (b *fakeMember) setFault(group statemachine.GroupID, fault proposalFault) {
 }
 
 func (b *fakeMember) SetReady() { b.ready.Store(true) }
+
+func (b *fakeMember) Resign(ctx context.Context) {
+	deadline, _ := ctx.Deadline()
+	b.resignTimeout = time.Until(deadline)
+}
 
 func (b *fakeMember) Health() protocol.Health {
 	if health := b.health.Load(); health != nil {

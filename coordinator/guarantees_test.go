@@ -13,6 +13,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -142,6 +143,19 @@ func TestGuarantee_LocalLossDetection(t *testing.T) {
 				harness.Receive(t, lease.Done())
 			})
 		}
+		step(t, "partition while starved", func() {
+			n.SetFaults(func(f *testcluster.Faults) { f.SchedulingDelay = harness.ElectionTimeout })
+			defer n.SetFaults(func(f *testcluster.Faults) { f.SchedulingDelay = 0 })
+			require.NoError(t, c.MoveLeader(harness.Context(t), "starved", 2))
+			lease := n.Acquire(t, "starved")
+			next := c.Node(2).StartAcquire(t, "starved")
+			time.Sleep(harness.TTL) // the holder renews with extended timeouts
+			c.Isolate(n.ID())
+			defer c.Heal()
+			harness.RequireHeld(t, lease)
+			next.Lease()
+			require.False(t, lease.Held())
+		})
 		step(t, "partition with maximum clock drift", func() {
 			n.Clock().SetRate(0.95)
 			c.Node(2).Clock().SetRate(1.05)

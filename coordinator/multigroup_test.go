@@ -305,10 +305,15 @@ func TestMulticall_TryGivesUpOnCrashedTentativeHolder(t *testing.T) {
 		b.cluster.Apply(2, statemachine.Batch{Session: statemachine.SessionID(opened), Owner: owner, Number: 1, Commands: []statemachine.Command{
 			statemachine.Acquire{Seq: 1, Claims: claims, TTL: time.Hour, Options: statemachine.Options{Tentative: true}},
 		}})
-		start := time.Now()
-		_, err := c.TryAcquire(t.Context(), key2)
-		require.ErrorIs(t, err, ErrLocked)
-		require.Equal(t, c.electionTimeout(), time.Since(start))
+		requireGivesUpAfter := func(want time.Duration) {
+			start := time.Now()
+			_, err := c.TryAcquire(t.Context(), key2)
+			require.ErrorIs(t, err, ErrLocked)
+			require.Equal(t, want, time.Since(start))
+		}
+		requireGivesUpAfter(c.electionTimeout())
+		starveMembers(c)
+		requireGivesUpAfter(starvedElection)
 	})
 }
 

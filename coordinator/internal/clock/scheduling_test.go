@@ -52,3 +52,28 @@ func TestSchedulingMonitor_ForgetsPause(t *testing.T) {
 		require.Zero(t, m.Delay())
 	})
 }
+
+func TestSchedulingMonitor_FallsGradually(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var delay atomic.Int64
+		m := NewSchedulingMonitor(func() { time.Sleep(time.Duration(delay.Load())) })
+		delay.Store(int64(time.Hour))
+		m.Delay()
+		time.Sleep(time.Hour + time.Second)
+		delay.Store(0)
+		require.Equal(t, MaxSchedulingDelay, m.Delay())
+		for range 2 { // the first of these calls must not start another measurement
+			synctest.Wait()
+			require.Equal(t, MaxSchedulingDelay*3/4, m.Delay())
+		}
+	})
+}
+
+func TestSchedulingMonitor_PeerDelayLastsUntilNextResponse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := NewSchedulingMonitor(func() {})
+		m.SetPeerDelay(time.Hour)
+		time.Sleep(CommitTime(MaxSchedulingDelay))
+		require.Equal(t, MaxSchedulingDelay, m.PeerDelay())
+	})
+}

@@ -743,6 +743,36 @@ func TestRouter_ClientWaitsForStarvedMembers(t *testing.T) {
 	})
 }
 
+func TestRouter_ClientConnectsToStarvedMembers(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.scheduling = clock.NewSchedulingMonitor(func() {})
+		f.memberScheduling = clock.NewSchedulingMonitor(func() {})
+		f.memberScheduling.SetPeerDelay(clock.MaxSchedulingDelay)
+		f.restart(1, 2, 3)
+		lag := 2 * protocol.ResponseTimeout(election)
+		f.lagAll(lag)
+		f.network.Delay("n1:1", "self", election/4, election/4)
+		f.start("n1:1")
+		for !f.router.Connected() {
+			sleep(election / 100)
+		}
+		equal(f, "delay before the first response", f.scheduling.PeerDelay(), clock.MaxSchedulingDelay)
+		f.kill(1)
+		_, err := f.route().Query(f.within(10*lag), protocol.Query{Linearizable: true})
+		f.is(err, nil)
+	})
+}
+
+func TestRouter_MemberKeepsDelayFromPings(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.self = transport.Identity{Cluster: protocoltest.ClusterName, Node: 1}
+		f.scheduling = clock.NewSchedulingMonitor(func() {})
+		f.start("n1:1")
+		f.router.setPeerDelay(election)
+		equal(f, "delay", f.scheduling.PeerDelay(), 0)
+	})
+}
+
 func TestRouter_FoundDown(t *testing.T) {
 	reject := func(r *netstream.Request) { r.Reject(netstream.CodeCertificate, "unknown authority") }
 	for name, tc := range map[string]struct {

@@ -82,6 +82,30 @@ func TestCounter_FollowsMedianClock(t *testing.T) {
 	})
 }
 
+// Two machines boot with wrong clocks, a minute apart. The first is corrected before the second
+// boots, so only one clock is wrong at a time.
+func TestCounter_CorrectedClockStopsCounting(t *testing.T) {
+	const year = 365 * 24 * time.Hour
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		var skew [4]atomic.Int64 // indexed by node
+		cl.configure = func(cfg *Config) {
+			own := &skew[cfg.Node]
+			cfg.Env.TokenClock = func() time.Time { return time.Now().Add(clockOffset + time.Duration(own.Load())) }
+		}
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		for _, node := range []nodeID{2, 3} {
+			cl.stop(node)
+			skew[node].Store(int64(year))
+			cl.start(node)
+			cl.waitReady(node)
+			cl.requireRaise(1)
+			skew[node].Store(0)
+			time.Sleep(time.Minute)
+		}
+	})
+}
+
 func TestCounter_IdleGroupWritesNothing(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.setClocks(nil)

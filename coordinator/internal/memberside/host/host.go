@@ -393,7 +393,7 @@ func (h *Host) WaitHandover(ctx context.Context) error {
 		changed := in.loops.changed.Next()
 		if in.id.State().Catalog.IsSpare(h.cfg.Node) { // members do not announce their changes to a spare
 			in.publisher.publish()
-			refresh(ctx, in.gate, h.cfg.effectiveElectionTimeout(), in.gate.Reports())
+			refresh(ctx, in.gate, h.cfg, in.gate.Reports())
 		}
 		c := in.id.State().Catalog
 		// Count every node that has a stream to this one, and not only the spares. Otherwise:

@@ -113,7 +113,7 @@ func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (res
 	// spare only then, and has no response for a moment. Without the report that the spare has sent
 	// before, the operator would read that the spare is unreachable and the change is blocked.
 	reports := a.gate.Untried()
-	maps.Copy(reports, refresh(ctx, a.gate, a.cfg.effectiveElectionTimeout(), a.gate.Reports()))
+	maps.Copy(reports, refresh(ctx, a.gate, a.cfg, a.gate.Reports()))
 	result.Status = a.status(a.catalogs.latest(), reports)
 	return result, ctx.Err()
 }
@@ -202,7 +202,7 @@ func (a *administrator) plan(ctx context.Context) (retry bool) {
 	// The reports may be older than c. Suppose that a member reports, then crashes, and the
 	// previous leader commits its exchange as c. Planning from the old report would cancel that
 	// exchange. So plan again, from reports that are newer than c.
-	reports = a.planningReports(c, refresh(ctx, a.gate, a.cfg.effectiveElectionTimeout(), a.gate.Reports()))
+	reports = a.planningReports(c, refresh(ctx, a.gate, a.cfg, a.gate.Reports()))
 	if next := c.Plan(reports, times); next != c {
 		a.cfg.Env.OnStep("update catalog")
 		if err := a.commit(ctx, next); err != nil {
@@ -223,7 +223,8 @@ func (a *administrator) waited(c *catalog.Catalog) time.Duration {
 		waited += a.raft.sinceBootstrap() - last.seen
 	}
 	// A process announces the yield as it asks, but yields only when its slowest question has been
-	// answered.
+	// answered. That takes at most seeds.Timeout, even if the process is starved; see
+	// gossip.Gate.makeRound.
 	sinceYield := a.gate.SinceYieldHeard() - seeds.Timeout
 	return max(0, min(waited, sinceYield))
 }
@@ -242,8 +243,8 @@ func (a *administrator) planningReports(c *catalog.Catalog, reports catalog.Repo
 // refresh asks the peers in reports for new reports. Other peers are known to be down, and
 // waiting for them would slow down every step of their replacement. It waits for at most half of
 // protocol.ResponseTimeout, so that Admin can still respond before the requesting process gives up.
-func refresh(ctx context.Context, gate *gossip.Gate, election time.Duration, reports catalog.Reports) catalog.Reports {
-	timeout := protocol.ResponseTimeout(election) / 2
+func refresh(ctx context.Context, gate *gossip.Gate, cfg *Config, reports catalog.Reports) catalog.Reports {
+	timeout := protocol.ResponseTimeout(cfg.effectiveElectionTimeout()) / 2
 	return gate.Refresh(ctx, timeout, func(node catalog.NodeID) bool {
 		_, ok := reports[node]
 		return ok

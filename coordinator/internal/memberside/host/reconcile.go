@@ -132,7 +132,7 @@ func (r *reconciler) reconfigure(ctx context.Context, g catalog.Group, leader ca
 	}
 	// Ask only the peers that run a replica of this group.
 	maps.DeleteFunc(reports, func(_ catalog.NodeID, report catalog.Report) bool { return report.Replicas[r.group].ID == 0 })
-	step := g.Next(r.group, leader, m, refresh(ctx, r.gate, r.cfg.effectiveElectionTimeout(), reports))
+	step := g.Next(r.group, leader, m, refresh(ctx, r.gate, r.cfg, reports))
 	if step.Action == "" {
 		return
 	}

@@ -2,14 +2,21 @@ package raftnode
 
 import (
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/lni/dragonboat/v4/config"
+	"github.com/lni/dragonboat/v4/raftpb"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -19,7 +26,9 @@ const starvedDelay = 2 * election
 // starvable is a cluster of three whose nodes can be starved of CPU time. Node 1 leads at first.
 type starvable struct {
 	*cluster
-	delays [4]atomic.Int64 // indexed by node
+	// These are indexed by node.
+	delays     [4]atomic.Int64
+	fastWrites [4]atomic.Bool // the node's writes do not wait for a CPU
 }
 
 func startStarvable(t *testing.T) *starvable {
@@ -29,7 +38,7 @@ func startStarvable(t *testing.T) *starvable {
 		waitForCPU := func() { wait.Sleep(t.Context(), time.Duration(delay.Load())) }
 		cfg.Scheduling = clock.NewSchedulingMonitor(waitForCPU)
 		cfg.OnLogWrite = func(_ int, syncs bool) {
-			if syncs {
+			if syncs && !c.fastWrites[cfg.Node].Load() {
 				waitForCPU()
 			}
 		}
@@ -44,6 +53,14 @@ func (c *starvable) starve(delay time.Duration, nodes ...statemachine.NodeID) {
 		for _, sender := range c.running(c.peers[node]) {
 			c.network.Delay(c.address(sender.id), c.address(node), delay, delay)
 		}
+	}
+}
+
+// starveGradually starves all nodes, and raises the delay slowly enough to keep the leader.
+func (c *starvable) starveGradually(final time.Duration) {
+	for delay := election / 2; delay <= final; delay *= 2 {
+		c.starve(delay, 1, 2, 3)
+		time.Sleep(clock.CommitTime(delay))
 	}
 }
 
@@ -102,6 +119,24 @@ func TestStarvation_LeaderThatSteppedDownCampaignsAtOnce(t *testing.T) {
 	})
 }
 
+// The next tick of a starved node can come several election timeouts after the response.
+func TestStarvation_ResponseCountsUntilNextTick(t *testing.T) {
+	simulate(t, "one late response", func(t *testing.T) {
+		c := startStarvable(t)
+		leader := c.peers[1]
+		term := leader.node.Leader(1).Term
+		c.network.Isolate(c.address(1))
+		eventually(t, "step down", func() bool { return leader.node.Leader(1).Leader == 0 })
+		for _, follower := range c.running(leader) {
+			leader.node.failover.pinger.receive(follower.id, PingMessage{SchedulingDelay: clock.MaxSchedulingDelay})
+		}
+		time.Sleep(election)
+		leader.node.groups.get(1).leader.recordResponse(term)
+		time.Sleep(clock.MaxSchedulingDelay)
+		require.Equal(t, term+1, leader.node.Leader(1).Term)
+	})
+}
+
 func TestStarvation_IsNotReportedAsSlowDisk(t *testing.T) {
 	simulate(t, "starved", func(t *testing.T) {
 		c := startStarvable(t)
@@ -134,10 +169,155 @@ func TestStarvation_FailedLeaderStopsCounting(t *testing.T) {
 	})
 }
 
-func TestStarvation_ExtendsFailoverTimeouts(t *testing.T) {
+// If a ping carried the delay of the sender's peers, they would keep passing it to each other.
+func TestStarvation_FailoverIsPromptAfterLoad(t *testing.T) {
 	simulate(t, "all", func(t *testing.T) {
 		c := startStarvable(t)
 		c.starve(starvedDelay, 1, 2, 3)
+		time.Sleep(10 * election)
+		c.starve(0, 1, 2, 3)
+		time.Sleep(time.Minute)
+		leader := c.leader(1)
+		start := time.Now()
+		c.network.Isolate(c.address(leader.id))
+		c.leader(1, leader)
+		require.Less(t, time.Since(start), election)
+	})
+}
+
+func TestStarvation_RequestsGetTimeToFinish(t *testing.T) {
+	simulate(t, "all", func(t *testing.T) {
+		c := startStarvable(t)
+		c.starveGradually(starvedDelay)
+		leader := c.leader(1)
+		follower := c.other(leader)
+		require.NoError(t, follower.propose(1, follower.encode(1), 2*election))
+		_, err := leader.node.Membership(t.Context(), 1)
+		require.NoError(t, err)
+	})
+}
+
+func TestStarvation_TransferGetsTimeToFinish(t *testing.T) {
+	simulate(t, "all", func(t *testing.T) {
+		c := startStarvable(t)
+		for i := range c.fastWrites {
+			c.fastWrites[i].Store(true) // a transfer would allow for slow writes anyway
+		}
+		c.starveGradually(4 * starvedDelay)
+		leader := c.leader(1)
+		var transfers sync.WaitGroup
+		defer transfers.Wait()
+		transfers.Go(func() {
+			leader.node.StepDown(t.Context(), 1, 0, 0)
+			assert.NotContains(t, []statemachine.NodeID{0, leader.id}, leader.node.Leader(1).Leader, "after StepDown")
+		})
+		synctest.Wait()
+		running := leader.node.groups.get(1).transfer.current.Load()
+		target := func() statemachine.NodeID {
+			running.mu.Lock()
+			defer running.mu.Unlock()
+			return running.target.Node()
+		}
+		eventually(t, "target", func() bool { return target() != 0 })
+		follower := c.peers[target()]
+		time.Sleep(election)
+		require.Equal(t, follower.id, target(), "TimeoutNow is still repeated")
+
+		eventually(t, "campaign", func() bool { return follower.node.Leader(1).Leader == 0 })
+		start := time.Now()
+		follower.node.RefuseLeadership(t.Context())
+		require.Greater(t, time.Since(start), starvedDelay/2, "RefuseLeadership waits for the campaign")
+	})
+}
+
+// Any successor would need node 2 for its quorum, and so would be as slow.
+func TestStarvation_SlowLeaderStaysIfFollowerIsStarved(t *testing.T) {
+	simulate(t, "leader and follower", func(t *testing.T) {
+		c := startStarvable(t)
+		leader := c.peers[1]
+		c.fastWrites[2].Store(true) // only its scheduling delay shows that it is starved
+		c.delays[2].Store(int64(starvedDelay))
+		time.Sleep(4 * election)
+		c.delays[1].Store(int64(starvedDelay))
+		for range 40 {
+			leader.node.Propose(1, leader.encode(1), testTimeout, func(error) {})
+			time.Sleep(election)
+			require.False(t, leader.node.Slow())
+		}
+	})
+}
+
+func TestStarvation_LateFollowerHasNotStalled(t *testing.T) {
+	simulate(t, "all", func(t *testing.T) {
+		c := startStarvable(t)
+		c.starveGradually(4 * starvedDelay)
+		leader := c.leader(1)
+		for range 40 {
+			leader.node.Propose(1, leader.encode(1), testTimeout, func(error) {})
+			time.Sleep(starvedDelay)
+			for _, p := range c.running() {
+				report, _ := p.node.Report(1)
+				require.Empty(t, report.Lags, "node %d", p.id)
+			}
+		}
+	})
+}
+
+func TestPinger_DelayCountsUntilNextPingIsLate(t *testing.T) {
+	p := newPinger(Config{ElectionTimeout: election}, nil, nil, nil)
+	p.receive(2, PingMessage{SchedulingDelay: time.Hour})
+	longest := clock.MaxSchedulingDelay
+	delay, _ := p.peerDelays(time.Now().Add(clock.CommitTime(longest)))
+	require.Equal(t, longest, delay)
+	delay, _ = p.peerDelays(time.Now().Add(3 * clock.CommitTime(longest)))
+	require.Zero(t, delay)
+}
+
+func TestStarvation_PollsOnlyForOwnLongDelay(t *testing.T) {
+	for delay, want := range map[time.Duration]bool{minPolledDelay: false, 2 * minPolledDelay: true} {
+		simulate(t, delay.String(), func(t *testing.T) {
+			c := startStarvable(t)
+			c.starve(delay, 2, 3)
+			time.Sleep(4 * election)
+			require.False(t, c.peers[1].node.cfg.shouldPoll(), "only its peers are busy")
+			require.Equal(t, want, c.peers[2].node.cfg.shouldPoll())
+		})
+	}
+}
+
+// Only a TCP connection is polled, so this test runs in real time.
+func TestStarvation_ReaderOfRaftStreamPolls(t *testing.T) {
+	addresses := testutil.ReserveAddrs(t, 2)
+	resolve := func(node statemachine.NodeID) (string, error) { return addresses[node-1], nil }
+	create := func(node statemachine.NodeID) *raftTransport {
+		address := addresses[node-1]
+		network, err := listen(nil, node, address)
+		require.NoError(t, err)
+		t.Cleanup(network.Close)
+		cfg := Config{Network: network, Address: address, Node: node, Resolve: resolve, ElectionTimeout: testTimeout}
+		transport := newTestTransport(cfg, idleGroups(2))
+		transport.Create(config.NodeHostConfig{RaftAddress: address}, func(raftpb.MessageBatch) {}, nil)
+		t.Cleanup(func() { require.NoError(t, transport.Close()) })
+		return transport
+	}
+	receiver, sender := create(1), create(2)
+	var asked atomic.Bool
+	receiver.inbound.shouldPoll = func() bool {
+		asked.Store(true)
+		return false
+	}
+	require.NoError(t, receiver.Start())
+	connection, err := sender.GetConnection(t.Context(), addresses[0])
+	require.NoError(t, err)
+	defer connection.Close()
+	require.NoError(t, connection.SendMessageBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{heartbeat()}}))
+	eventually(t, "the reader to ask whether to poll", asked.Load)
+}
+
+func TestStarvation_ExtendsFailoverTimeouts(t *testing.T) {
+	simulate(t, "idle follower", func(t *testing.T) {
+		c := startStarvable(t)
+		c.starve(starvedDelay, 1, 3)
 		time.Sleep(10 * election)
 		n := c.peers[2].node
 		c.network.Isolate(c.address(1))
@@ -154,7 +334,8 @@ func TestStarvation_BriefDelaysAreNotReported(t *testing.T) {
 	m := starvationMonitor{cfg: Config{Logger: slog.New(slog.DiscardHandler), OnChange: func() { changes++ }}}
 	now := time.Now()
 	const long = time.Second
-	for i, delay := range []time.Duration{long, long, 0, long, long, long} {
+	const short = protocol.DefaultElectionTimeout / 10 // it extends only a shorter election timeout
+	for i, delay := range []time.Duration{long, long, short, long, long, long} {
 		require.False(t, m.starved.Load(), "before step %d", i)
 		now = now.Add(starvedAfter / 2)
 		m.step(now, delay)

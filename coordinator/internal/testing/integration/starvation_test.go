@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"testing"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -115,12 +117,15 @@ func TestStarvation_IdleClientReadsStatus(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newActiveCluster(t)
-		setSchedulingDelay(starvedDelay, c.Nodes()...)
-		time.Sleep(coordinator.DefaultTTL)
+		setSchedulingDelay(3*starvedDelay, c.Nodes()...)
+		time.Sleep(4 * coordinator.DefaultTTL)
 		client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TTL = coordinator.DefaultTTL })
 		status, err := admin.Describe(t.Context(), client.Coordinator())
 		require.NoError(t, err)
 		require.False(t, status.Stale)
+		for _, m := range status.Members {
+			require.Equal(t, admin.MemberActive, m.State)
+		}
 		require.Contains(t, fmt.Sprint(status.Warnings), "starved of CPU time")
 	})
 }
@@ -189,5 +194,48 @@ func TestStarvation_StarvedMembersReplaceKilledLeader(t *testing.T) {
 		require.NoError(t, err)
 		c.Node(leader).Kill()
 		require.Less(t, waitReplaced(t, c, leader), limit)
+	})
+}
+
+// Every exchange between these processes takes longer than the fixed timeouts allow.
+func TestStarvation_ProcessesBootstrapHandOverAndRecover(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const (
+			delay = clock.MaxSchedulingDelay
+			limit = 20 * time.Minute
+		)
+		d := newDeployment(t)
+		createStarved := func() {
+			setSchedulingDelay(delay, d.create(1, longLeases)...)
+			time.Sleep(2 * delay) // it measures the delay before the next pod starts
+		}
+		requireCaughtUp := func() {
+			for _, pod := range d.pods {
+				d.eventually(limit, func() error { return testcluster.CheckCaughtUp(pod.Coordinator()) })
+			}
+		}
+		for range 3 {
+			createStarved()
+		}
+		requireCaughtUp()
+		createStarved()
+		requireCaughtUp()
+
+		ctx, cancel := context.WithTimeout(t.Context(), limit)
+		defer cancel()
+		require.NoError(t, d.pods[0].Coordinator().Shutdown(ctx))
+		require.NoError(t, ctx.Err(), "the handover has not finished")
+		d.kill(1)
+		requireCaughtUp()
+
+		successor := d.pods[2].Coordinator()
+		first := successor.Status().ClusterID
+		d.kill(2)
+		createStarved()
+		createStarved()
+		require.Eventually(t, func() bool { return successor.Status().Generation > 0 }, limit, time.Second)
+		require.NotEqual(t, first, successor.Status().ClusterID)
 	})
 }
