@@ -46,7 +46,7 @@
 //	exchange.go   how a replica moves
 //	leaders.go    which member leads a replica set
 //	ready.go      when a rollout may stop the next member
-//	started.go    when a rollout may go on without a quorum, and which seeds stop it
+//	rollout.go    when a rollout may go on without a quorum, and which seeds stop it
 //	trust.go      whose catalog a node believes
 //	recovery.go   when a process retires its store, and which of two clusters yields
 //	diagnosis.go  when a working cluster warns that it could not recover

@@ -57,7 +57,7 @@ type Answer struct {
 	Counter uint64 `cbor:"10,keyasint,omitzero"`
 	// Promised is set if the question has asked for a Promise, and the process has given it.
 	Promised bool `cbor:"11,keyasint,omitzero"`
-	// Ready is set once the process has let its rollout go on; see started.go.
+	// Ready is set once the process has let its rollout go on; see rollout.go.
 	Ready bool `cbor:"13,keyasint,omitzero"`
 
 	// At is set by the asker, to the address that it has dialed. It is empty in an answer that

@@ -366,7 +366,7 @@ type Health struct {
 	CatchUpErr     error             // what the node's replicas have waited for since they started, or nil
 	Peers          []Peer            // sorted by ID
 
-	SeedsErr  error // see catalog.StartCheck
+	SeedsErr  error // see catalog.RolloutCheck
 	FoundDown bool  // the process has evidence that the cluster is down, and is ready without it
 }
 

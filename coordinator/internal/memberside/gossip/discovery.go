@@ -65,8 +65,8 @@ func NewSeeds(names []string) *Seeds {
 	return s
 }
 
-// Problem returns the latest catalog.StartCheck.SeedsErr. Once it has returned nil, it always does,
-// because some name servers give only a part of the addresses in each answer.
+// Problem returns the latest catalog.RolloutCheck.SeedsErr. Once it has returned nil, it always
+// does, because some name servers give only a part of the addresses in each answer.
 func (s *Seeds) Problem() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -311,8 +311,8 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 	if g.ctx.Err() != nil {
 		return round
 	}
-	check := round.CheckStart(g.previousAddress, protocol.ShowsUnavailable)
-	g.recordStartCheck(s, check, round.Ended)
+	check := round.CheckRollout(g.previousAddress, protocol.ShowsUnavailable)
+	g.recordRolloutCheck(s, check, round.Ended)
 	g.storeProgress(s.decider.Progress())
 	var problem error
 	if self.Catalog == nil && decision.Join == nil {
@@ -342,8 +342,8 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 	return round
 }
 
-// recordStartCheck records the check of the latest round of s, which has ended at the given time.
-func (g *Gate) recordStartCheck(s *series, check catalog.StartCheck, ended time.Time) {
+// recordRolloutCheck records the check of the latest round of s, which has ended at the given time.
+func (g *Gate) recordRolloutCheck(s *series, check catalog.RolloutCheck, ended time.Time) {
 	if g.cfg.Seeds.Problem() != nil {
 		g.cfg.Seeds.setProblem(check.SeedsErr)
 		g.cfg.OnChange()

@@ -69,10 +69,10 @@ func TestGate_RoundIsNotExtendedWhileLeasesMayExist(t *testing.T) {
 func TestGate_FoundDownNeedsConsecutiveRounds(t *testing.T) {
 	g := &Gate{cfg: Config{Seeds: NewSeeds(nil)}}
 	var s series
-	down := catalog.StartCheck{DownAfter: 2 * time.Second}
-	for second, check := range []catalog.StartCheck{down, down, {}, down, down, down} {
+	down := catalog.RolloutCheck{DownAfter: 2 * time.Second}
+	for second, check := range []catalog.RolloutCheck{down, down, {}, down, down, down} {
 		require.False(t, g.FoundDown(), "before second %d", second)
-		g.recordStartCheck(&s, check, time.Unix(int64(second), 0))
+		g.recordRolloutCheck(&s, check, time.Unix(int64(second), 0))
 	}
 	require.True(t, g.FoundDown())
 }
@@ -83,7 +83,7 @@ func TestSeeds_ProblemEndsForGood(t *testing.T) {
 	g := &Gate{cfg: Config{Seeds: s, OnChange: func() {}}}
 	unlisted := errors.New("unlisted")
 	for _, round := range []struct{ found, want error }{{unlisted, unlisted}, {nil, nil}, {unlisted, nil}} {
-		g.recordStartCheck(&series{}, catalog.StartCheck{SeedsErr: round.found}, time.Now())
+		g.recordRolloutCheck(&series{}, catalog.RolloutCheck{SeedsErr: round.found}, time.Now())
 		require.Equal(t, round.want, s.Problem())
 	}
 }

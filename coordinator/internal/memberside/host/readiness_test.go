@@ -197,7 +197,7 @@ func TestBootstrap_SurvivesWipe(t *testing.T) {
 	}
 }
 
-// Other processes trust the settings of one that has started; see catalog.Round.CheckStart.
+// Other processes trust the settings of one that is ready; see catalog.Round.CheckRollout.
 func TestSetReady_ShowsInAnswers(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.start(1)

@@ -264,9 +264,9 @@ func (r *run) mayTerminate(n *node) bool {
 	if undoing && (!r.Ephemeral || n.otherCA != nil && (r.mayLoseQuorum || !r.singleFault)) {
 		return true
 	}
-	hasStarted := func(n *node) bool { return n.running() && n.process.Coordinator.Ready() == nil }
-	broken := r.Ephemeral && !hasStarted(n)
-	available := filter(without(r.members, n), func(other *node) bool { return hasStarted(other) || broken && other.outdated })
+	isReady := func(n *node) bool { return n.running() && n.process.Coordinator.Ready() == nil }
+	broken := r.Ephemeral && !isReady(n)
+	available := filter(without(r.members, n), func(other *node) bool { return isReady(other) || broken && other.outdated })
 	return len(available) >= r.processes-r.strategy.unavailable
 }
 

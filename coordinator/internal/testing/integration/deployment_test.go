@@ -89,7 +89,7 @@ func (d *deployment) create(n int, changes ...func(*member.Config)) (pods []*har
 func (d *deployment) add(n int) {
 	d.t.Helper()
 	for _, pod := range d.create(n) {
-		d.eventually(stalledStart, pod.Coordinator().Ready)
+		d.eventually(stalledRollout, pod.Coordinator().Ready)
 	}
 }
 
@@ -298,7 +298,7 @@ func TestDeployment_FirstPodsKeepQuorum(t *testing.T) {
 					time.Sleep(minReady)
 					stop(pod)
 					time.Sleep(tt.restart)
-					d.eventually(stalledStart, pod.Start().Ready)
+					d.eventually(stalledRollout, pod.Start().Ready)
 				}
 			})
 			time.Sleep(tt.afterRollout)

@@ -104,7 +104,7 @@ func TestHandover_UndialableSpareStopsRollout(t *testing.T) {
 					address = d.pods[2].Address()
 				}
 				spare := d.create(1, func(cfg *member.Config) { cfg.Advertise = address })[0].Coordinator()
-				time.Sleep(stalledStart)
+				time.Sleep(stalledRollout)
 				require.ErrorContains(t, spare.Ready(), "cannot dial this process at "+address)
 
 				d.terminate(1)
@@ -132,7 +132,7 @@ func TestHandover_RepairOffStopsRollout(t *testing.T) {
 			d.terminate(1)
 			d.terminating.Wait()
 			spare := d.create(1)[0].Coordinator()
-			time.Sleep(stalledStart)
+			time.Sleep(stalledRollout)
 			require.ErrorContains(t, spare.Ready(), "automatic repair is off")
 
 			require.NoError(t, admin.RemoveMember(harness.Context(t), client, old))

@@ -36,7 +36,7 @@ func TestReady_WaitsForReplacement(t *testing.T) {
 		require.NoError(t, third.Available())
 		require.ErrorIs(t, third.Ready(), coordinator.ErrUnavailable)
 		require.ErrorContains(t, third.Status().Member.CatchUpErr, "become voters")
-		time.Sleep(stalledStart)
+		time.Sleep(stalledRollout)
 		require.ErrorContains(t, third.Ready(), "become voters", "there is no time limit with a quorum")
 		blockStep("")
 		testutil.Poll(t, "the replacement", func() bool { return testcluster.CheckCaughtUp(third) == nil })

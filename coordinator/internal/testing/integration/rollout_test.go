@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	// promptStart is the time within which a process starts if its cluster is down.
-	promptStart = 10 * time.Second
-	// stalledStart is how long a test waits to see that a process does not start.
-	stalledStart = 2 * time.Minute
+	// readyInOutage is the time within which a process is ready if its cluster is down.
+	readyInOutage = 10 * time.Second
+	// stalledRollout is how long a test waits to see that a process does not become ready.
+	stalledRollout = 2 * time.Minute
 )
 
 // newMemberTLS returns the certificates of a member and a client from a new CA.
@@ -72,7 +72,7 @@ func TestReady_MistakeStopsRollout(t *testing.T) {
 						cfg.TLS = clientTLS
 						cfg.TTL = coordinator.DefaultTTL
 					})
-					time.Sleep(stalledStart)
+					time.Sleep(stalledRollout)
 					require.ErrorContains(t, updated.Coordinator().Ready(), cause)
 					require.Empty(t, updated.Status().Outage, "the cluster works")
 					require.Regexp(t, "waiting for the cluster.*"+cause, log.String())
@@ -90,7 +90,7 @@ func TestReady_ServiceOmitsUnreadyPods(t *testing.T) {
 			d.add(running)
 			pod := d.AddNode().Coordinator()
 			d.kill(min(running, 1))
-			time.Sleep(stalledStart)
+			time.Sleep(stalledRollout)
 			require.ErrorContains(t, pod.Ready(), "publishNotReadyAddresses")
 			require.False(t, pod.Status().Member.Admitted, "a recovery would not find this voter")
 		})
@@ -115,7 +115,7 @@ func TestReady_WithoutQuorum(t *testing.T) {
 			require.Error(t, updated.Ready())
 			require.ErrorIs(t, client.Ready(), coordinator.ErrUnavailable)
 
-			time.Sleep(promptStart)
+			time.Sleep(readyInOutage)
 			require.NoError(t, old.Ready(), "an outage removes no process from its service")
 			require.NoError(t, updated.Ready())
 			require.NoError(t, client.Ready())
@@ -148,7 +148,7 @@ func TestReady_UndoOfLateCrash(t *testing.T) {
 		time.Sleep(lastCrash)
 		d.kill(1)
 		for _, pod := range d.pods {
-			d.eventually(dnsTTL+promptStart, pod.Coordinator().Ready)
+			d.eventually(dnsTTL+readyInOutage, pod.Coordinator().Ready)
 		}
 		_, err := d.pods[0].Coordinator().Acquire(t.Context(), "key", coordinator.WithWaitTimeout(maxOutage))
 		require.NoError(t, err)

@@ -28,8 +28,8 @@ const (
 	stalledElections = 30
 )
 
-// A StartCheck is the result of Round.CheckStart.
-type StartCheck struct {
+// A RolloutCheck is the result of Round.CheckRollout.
+type RolloutCheck struct {
 	// SeedsErr says what is wrong with the seeds of the process. Unless it is nil, a quorum does
 	// not suffice for the process to be ready.
 	SeedsErr error
@@ -38,11 +38,11 @@ type StartCheck struct {
 	DownAfter time.Duration
 }
 
-// CheckStart judges the node that has made r. previous is its address before it restarted as a
+// CheckRollout judges the node that has made r. previous is its address before it restarted as a
 // member, or "". unavailable reports whether an error in r.Errors shows that no voter works there.
-func (r Round) CheckStart(previous string, unavailable func(error) bool) StartCheck {
+func (r Round) CheckRollout(previous string, unavailable func(error) bool) RolloutCheck {
 	self := r.Answers[0]
-	check := StartCheck{SeedsErr: r.checkSeeds(previous)}
+	check := RolloutCheck{SeedsErr: r.checkSeeds(previous)}
 
 	// A process that has reached itself at its seeds has a valid certificate, and can be found.
 	reached := count(r.Lookup.Addresses, r.leadsToAsker)

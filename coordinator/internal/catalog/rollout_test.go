@@ -13,11 +13,11 @@ import (
 
 // Each case starts from a round of the new, empty node 9, which has found only itself. The
 // members of the cluster c are the nodes 1 to 3.
-func TestCheckStart(t *testing.T) {
+func TestCheckRollout(t *testing.T) {
 	const (
-		needsQuorum = "starts with a quorum"
-		down        = "starts after 5s"
-		stalled     = "starts after 30s"
+		needsQuorum = "ready with a quorum"
+		down        = "ready after 5s"
+		stalled     = "ready after 30s"
 		unresolved  = "cannot resolve the seed typo:1.*publishNotReadyAddresses"
 		unlisted    = "do not lead to this process.*publishNotReadyAddresses"
 		previous    = "previous:1"
@@ -37,7 +37,7 @@ func TestCheckStart(t *testing.T) {
 			r.Errors[address(node)] = err
 		}
 	}
-	// run adds members that have started. The first leads all groups, unless term is 0.
+	// run adds members that are ready. The first leads all groups, unless term is 0.
 	run := func(term uint64, nodes ...NodeID) {
 		for _, node := range nodes {
 			r.add(c, node)
@@ -207,7 +207,7 @@ func TestCheckStart(t *testing.T) {
 			run(0, 1, 8)
 			r.Answers[2].Report.Connected = []StoreID{"store-1"}
 		}},
-		"only a process outside the cluster has started": {needsQuorum, func() {
+		"only a process outside the cluster is ready": {needsQuorum, func() {
 			r.add(c, 1)
 			r.add(nil, 8)
 			r.Answers[2].Ready = true
@@ -224,10 +224,10 @@ func TestCheckStart(t *testing.T) {
 		tc.change()
 		r.Answers[0].Report.ElectionTimeout = time.Second
 
-		check := r.CheckStart(previous, func(err error) bool { return errors.Is(err, refused) })
+		check := r.CheckRollout(previous, func(err error) bool { return errors.Is(err, refused) })
 		got := needsQuorum
 		if check.DownAfter > 0 {
-			got = fmt.Sprint("starts after ", check.DownAfter)
+			got = fmt.Sprint("ready after ", check.DownAfter)
 		} else if check.SeedsErr != nil {
 			got = check.SeedsErr.Error()
 		}
