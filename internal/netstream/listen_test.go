@@ -136,6 +136,9 @@ func TestListener_AcceptError(t *testing.T) {
 		dialer := n.dialer()
 		requireEchoes(t, dialer.mustDial(t, listenerAddress))
 
+		// The next connection is accepted only by a call of Accept that began before the failures.
+		// The echo comes from another goroutine, so the loop may not have made that call yet.
+		synctest.Wait()
 		network.failing.Store(true)
 		dialer.mustDial(t, listenerAddress)
 		time.Sleep(3 * time.Second)
