@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -28,8 +27,10 @@ type adminHolder = bridge.AdminHolder
 // Elections implements bridge.Admin.
 func (a adminCalls) Elections() *bridge.Elections { return &a.c.elections }
 
-// Logger implements bridge.Admin.
-func (a adminCalls) Logger() *slog.Logger { return a.c.logger }
+// IsCancellation implements bridge.Admin.
+func (adminCalls) IsCancellation(ctx context.Context, err error) bool {
+	return isCancellation(ctx, err)
+}
 
 // Redaction implements bridge.Admin.
 func (a adminCalls) Redaction() *bridge.Redaction { return a.c.events.redaction }

@@ -64,8 +64,6 @@ type opener struct{}
 
 func init() {
 	bridge.DefaultOpener = bridge.Opener[ClientConfig, *Coordinator](opener{})
-	bridge.IsCancellation = isCancellation
-	bridge.AsElection = AcquireOption(func(o *acquireOptions) { o.election = true })
 }
 
 // OpenMember implements bridge.Opener. It differs from Connect in that the process has a host,

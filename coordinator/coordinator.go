@@ -187,6 +187,14 @@ func (c *Coordinator) now() clock.Instant { return c.env.Clock.Now() }
 // Close and exit. [Coordinator.Run] watches this channel for its caller.
 func (c *Coordinator) Done() <-chan struct{} { return c.accepting.Done() }
 
+// Logger returns a logger for code that builds on the Coordinator, such as an adapter. Its records
+// identify the process, and go to the configuration's Logger. Logging never blocks: if the handler
+// is too slow, records are dropped, as are those after Close.
+//
+// Pass a key as the attribute "key" of the logging call. If an observer has a
+// logs.Options.NormalizeKey, that then hides the key, also in the record's errors.
+func (c *Coordinator) Logger() *slog.Logger { return c.logger }
+
 // closedErr returns nil until Done is closed, and then an ErrClosed.
 func (c *Coordinator) closedErr() error {
 	if c.accepting.Err() == nil {

@@ -59,7 +59,7 @@ type RequestMeta struct {
 	Group     int         // the first key's group, or 0 if a client has not connected
 	Token     token.Token // the first key's token, or 0 before it is granted
 	Access    Access      // of the first key
-	Election  bool        // the request is a campaign of package election, so its lease is a term
+	Election  bool        // the request is a campaign, so its lease is a term; see WithElection
 	// Context is the context of the acquire call. Use it only for its values. JSON omits it.
 	Context context.Context `json:"-"`
 }

@@ -77,6 +77,11 @@ func WithShared() AcquireOption { return func(o *acquireOptions) { o.shared = tr
 // only holder.
 func WithSingleHolder() AcquireOption { return func(o *acquireOptions) { o.exclusive = true } }
 
+// WithElection marks the request as a campaign for leadership; see RequestMeta.Election. Package
+// logs then records the start and end of its lease as those of a term. The option does not affect
+// how the key is locked. Package election sets it, so only other implementations need it.
+func WithElection() AcquireOption { return func(o *acquireOptions) { o.election = true } }
+
 // WithSharedKeys is like [WithShared] for some keys of a multi-key request. The other keys
 // are locked exclusively. Each of keys must be part of the request.
 func WithSharedKeys(keys ...string) AcquireOption {

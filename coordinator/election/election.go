@@ -181,11 +181,11 @@ func (e *Election) Run(ctx context.Context, value string, lead func(context.Cont
 			// the leader and of all queued candidates. If Run returned the error, it would end in
 			// each of them in turn, although a new request gets a token above the fence.
 			process.Elections().StaleTerms.Add(1)
-			process.Logger().Warn("the leader's token is stale; campaigning again", "key", e.key, "token", lease.Token(), "cause", err)
+			e.c.Logger().Warn("the leader's token is stale; campaigning again", "key", e.key, "token", lease.Token(), "cause", err)
 			if time.Since(elected) > maxBackoff { // after a long term, this is a new failure
 				backoff = minBackoff
 			}
-		case running.Err() != nil && (err == nil || bridge.IsCancellation(running, err)):
+		case running.Err() != nil && (err == nil || process.IsCancellation(running, err)):
 			continue
 		case lease != nil || !isTemporary(err):
 			return err
@@ -207,10 +207,8 @@ func isTemporary(err error) bool {
 		errors.Is(err, coordinator.ErrLeaseLost) || errors.Is(err, coordinator.ErrRevoked)
 }
 
-var asElection = bridge.AsElection.(coordinator.AcquireOption)
-
 func (e *Election) options(value string) []coordinator.AcquireOption {
-	return append(slices.Clip(e.opts), coordinator.WithSingleHolder(), coordinator.WithMetadata(value), asElection)
+	return append(slices.Clip(e.opts), coordinator.WithSingleHolder(), coordinator.WithMetadata(value), coordinator.WithElection())
 }
 
 // begin reserves the Election for Campaign or Run.

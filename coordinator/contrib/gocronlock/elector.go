@@ -11,7 +11,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/election"
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -93,7 +92,7 @@ func NewElector(ctx context.Context, c *coordinator.Coordinator, key string, opt
 		})
 		// gocron takes every error of IsLeader to mean that another process leads.
 		if waiting.Err() != nil && running.Err() == nil && !errors.Is(e.err, coordinator.ErrClosed) {
-			bridge.AdminOf(c).Logger().Error("gocronlock: the campaign has ended, so this process will run no jobs", "key", key, "cause", e.err)
+			c.Logger().Error("gocronlock: the campaign has ended, so this process will run no jobs", "key", key, "cause", e.err)
 		}
 		endWait(e.err)
 	}()

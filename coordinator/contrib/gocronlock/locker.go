@@ -16,7 +16,6 @@ import (
 	"github.com/go-co-op/gocron/v2"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 )
 
 const (
@@ -109,7 +108,7 @@ func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 
 	lease, err := l.acquire(ctx, l.prefix+name)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, coordinator.ErrLocked) {
-		bridge.AdminOf(l.c).Logger().Warn("gocronlock: skipping a tick", "key", l.prefix+name, "cause", err)
+		l.c.Logger().Warn("gocronlock: skipping a tick", "key", l.prefix+name, "cause", err)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

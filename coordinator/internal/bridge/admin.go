@@ -1,10 +1,12 @@
 // Package bridge declares what package coordinator offers to the other packages of this repository,
 // but not to programs: [Admin] for a running process, and [Opener] for starting one.
+//
+// The published nested modules must not import it, because their versions can differ from this
+// module's.
 package bridge
 
 import (
 	"context"
-	"log/slog"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -47,8 +49,8 @@ type Admin interface {
 	HotKeys() []protocol.HotKey
 	// Elections returns the process's candidates.
 	Elections() *Elections
-	// Logger returns the process's logger, which never blocks, and applies Redaction.
-	Logger() *slog.Logger
+	// IsCancellation reports whether err says only that ctx has ended.
+	IsCancellation(ctx context.Context, err error) bool
 	// Redaction returns how the process hides keys, or nil if no observer sets NormalizeKey.
 	Redaction() *Redaction
 	// Counters returns the totals that tests check.

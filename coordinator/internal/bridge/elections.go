@@ -6,10 +6,6 @@ import (
 	"sync/atomic"
 )
 
-// AsElection is the coordinator.AcquireOption that sets RequestMeta.Election. Package coordinator
-// sets it.
-var AsElection any
-
 // Elections is what package election tells package metrics about one process. The zero value is
 // ready to use.
 //

@@ -75,6 +75,3 @@ type Host interface {
 	// SeedsClient returns a client whose rounds start with this member.
 	SeedsClient() seeds.Client
 }
-
-// IsCancellation reports whether err says only that ctx has ended. Package coordinator sets it.
-var IsCancellation func(ctx context.Context, err error) bool
