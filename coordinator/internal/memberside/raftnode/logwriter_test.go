@@ -208,16 +208,44 @@ func TestLogWriter_StopsDuringWrite(t *testing.T) {
 func TestWriteMonitor_WarnsIfAllDisksAreSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startSlowDisks(t, 3)
-		for _, p := range c.running() {
-			require.NotContains(t, p.log.String(), "slow disk")
-			c.hung[p.id].Store(true)
-			time.AfterFunc(election*2/5, func() { c.hung[p.id].Store(false) })
+		for range 2 {
+			for _, p := range c.running() {
+				require.NotContains(t, p.log.String(), "slow disk")
+				c.hung[p.id].Store(true)
+				time.AfterFunc(election*2/5, func() { c.hung[p.id].Store(false) })
+			}
+			c.proposeAsync()
+			time.Sleep(election)
 		}
-		c.proposeAsync()
-		time.Sleep(election)
 		for _, p := range c.running() {
 			require.Regexp(t, "WARN.*slow disk.*ElectionTimeout.*needed_election_timeout=1s min_ttl=4s", p.log.String())
 		}
+	})
+}
+
+func TestWriteMonitor_OnePauseIsNoSlowDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const pause = 40 * time.Second
+		groups := startSlowDisks(t, 3).peers[1].node.groups
+		var log testutil.Buffer
+		m := newWriteMonitor(Config{ElectionTimeout: time.Second, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		write := func(workers int, duration time.Duration) {
+			start := time.Now()
+			time.Sleep(duration)
+			for range workers {
+				m.reportIfSlow(start, groups)
+			}
+		}
+
+		write(2, pause)
+		require.Empty(t, log.String(), "a pause delays the writes of all workers")
+		time.Sleep(time.Hour)
+		write(1, pause)
+		require.Empty(t, log.String(), "the previous pause was long ago")
+
+		write(1, time.Millisecond)
+		write(1, 600*time.Millisecond)
+		require.Contains(t, log.String(), "needed_election_timeout=3s", "the pause does not set the advice")
 	})
 }
 

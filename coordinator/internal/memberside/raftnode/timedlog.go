@@ -193,6 +193,9 @@ type writeMonitor struct {
 	fastFor  atomic.Int64  // the number of further writes of entries for which the disk counts as fast
 	delayed  chan struct{} // a slow write has ended
 	writers  sync.Map      // worker ID to *wait.Watchdog
+
+	mu       sync.Mutex
+	lastSlow struct{ start, end time.Time } // the latest slow write
 }
 
 func newWriteMonitor(cfg Config) *writeMonitor {
@@ -254,13 +257,33 @@ func (m *writeMonitor) reportIfSlow(start time.Time, groups groupTable) {
 		return
 	}
 	wait.Notify(m.delayed)
-	if len(groups.peers()) > 0 { // a sole member cannot lose an election
-		needed := (syncsPerElection * elapsed).Truncate(time.Second) + time.Second
+	shorter, repeated := m.recordSlow(start, elapsed)
+	if repeated && len(groups.peers()) > 0 { // a sole member cannot lose an election
+		needed := (syncsPerElection * shorter).Truncate(time.Second) + time.Second
 		m.warnings.Do(func() {
-			m.log.Warn("slow disk: elections can fail; if this repeats, use a faster disk, or raise TTL and then ElectionTimeout",
-				"log_write", elapsed.Round(time.Millisecond), "needed_election_timeout", needed, "min_ttl", protocol.MinTTL(needed))
+			m.log.Warn("slow disk: elections can fail; use a faster disk, or raise TTL and then ElectionTimeout",
+				"log_write", shorter.Round(time.Millisecond), "needed_election_timeout", needed, "min_ttl", protocol.MinTTL(needed))
 		})
 	}
+}
+
+// slowWriteMemory is the longest time between two slow writes that show a slow disk.
+const slowWriteMemory = 10 * time.Minute
+
+// recordSlow records a slow write, and reports whether it began after another recent one had ended.
+// If so, it returns the duration of the shorter one.
+//
+// Suppose that the process is stopped for 40 s, by a signal or with its virtual machine. Every
+// write in progress then takes 40 s, although the disk is fast. Advice that rested on those writes
+// would be to use an election timeout of minutes.
+func (m *writeMonitor) recordSlow(start time.Time, elapsed time.Duration) (shorter time.Duration, repeated bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	previous := m.lastSlow
+	m.lastSlow.start = start
+	m.lastSlow.end = start.Add(elapsed)
+	gap := start.Sub(previous.end)
+	return min(elapsed, previous.end.Sub(previous.start)), gap >= 0 && gap < slowWriteMemory
 }
 
 // oldestRunning returns the start of the oldest write of entries that is still running, or zero.
