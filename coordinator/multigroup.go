@@ -60,6 +60,9 @@ func (s *leaseState) startMulticall(parts []groupClaims, req session.Request) *c
 	later.Followed = false
 	later.FirstGroup = cmp.Or(req.FirstGroup, parts[0].group.id)
 	later.Tentative = true // see tentativeWait
+	if !req.Wait {
+		later.MaxWaiters = 0 // so that a rejection counts toward the hot keys
+	}
 
 	// Hold mu until all calls are submitted. Otherwise the answer to the first could withdraw a
 	// later one, whose Cancel would precede its Acquire and have no effect.

@@ -123,6 +123,9 @@ type Acquire struct {
 	// MaxWaiters rejects the request with RejectedQueueFull if any of its keys
 	// already has that many waiters. Zero means no limit. It is part of the command
 	// because replicas would diverge if each applied a limit from its own configuration.
+	//
+	// A tentative request does not queue. It has a limit only if its sender will repeat it with
+	// Wait after a rejection; see [Machine.OnAcquire].
 	MaxWaiters uint64
 	Options
 }

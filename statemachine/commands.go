@@ -19,9 +19,7 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 		return
 	}
 	free, full, mismatch := m.availability(c)
-	if m.onAcquire != nil {
-		m.onAcquire(c.Claims, !free)
-	}
+	m.reportAcquire(c, free)
 	exceeded := m.checkAcquireQuotas(s, c)
 	switch {
 	case mismatch != nil:
@@ -64,8 +62,38 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 	}
 }
 
+// reportAcquire passes the keys of c to the function of OnAcquire, unless c may be repeated.
+//
+// Suppose that a caller asks for keys a and b in two groups, so its request for b is tentative. If
+// b is locked, it asks for b again, and waits. If a is locked, it withdraws b and asks again later.
+// Reporting each request would make b look twice as popular as a. So a tentative request counts
+// only once its lease is used, or if its rejection is final because the caller does not wait.
+func (m *Machine) reportAcquire(c Acquire, free bool) {
+	callerWaits := c.MaxWaiters > 0
+	mayBeRepeated := c.Tentative && (free || callerWaits)
+	if m.onAcquire == nil || mayBeRepeated {
+		return
+	}
+	for _, claim := range c.Claims {
+		m.onAcquire(claim.Key, !free)
+	}
+}
+
+// reportUse passes the keys of r to the function of OnAcquire if reportAcquire has left them out.
+// A lease is known to be used when it is confirmed or released, because a withdrawal is a Cancel.
+func (m *Machine) reportUse(r *request) {
+	if m.onAcquire == nil || !r.ext().Tentative {
+		return
+	}
+	claims := r.claims()
+	for i := range claims {
+		m.onAcquire(claims[i].name, false)
+	}
+}
+
 func (m *Machine) confirmUse(s *session, c ConfirmUse) {
 	if r, ok := s.requests.get(c.Seq); ok && r.ext().Tentative {
+		m.reportUse(r)
 		r.mutableExt().Tentative = false
 		m.changed(r)
 	}
@@ -307,6 +335,7 @@ func (m *Machine) release(s *session, c Release) {
 	if !ok || r.phase != held {
 		return
 	}
+	m.reportUse(r)
 	reason := EndReleased
 	if c.Abandoned {
 		reason = EndAbandoned

@@ -43,7 +43,7 @@ type Machine struct {
 	totalWork   uint64                     // see Work
 
 	onChange  func(key string)
-	onAcquire func(claims []Claim, busy bool)
+	onAcquire func(key string, busy bool)
 
 	// ready is empty between commands, and events is empty between batches.
 	ready  requestHeap
@@ -119,9 +119,10 @@ func (m *Machine) Meta() Meta { return m.meta }
 // Traffic returns the group's totals.
 func (m *Machine) Traffic() Traffic { return m.traffic }
 
-// OnAcquire makes Apply call fn for each valid Acquire, whether it is granted, queued or rejected.
-// busy reports whether another request was in its way. fn must not use the machine.
-func (m *Machine) OnAcquire(fn func(claims []Claim, busy bool)) { m.onAcquire = fn }
+// OnAcquire makes Apply call fn for each key of a valid Acquire, whether that is granted, queued or
+// rejected. It omits the tentative requests that their sender withdraws or repeats. busy reports
+// whether another request was in the way. fn must not use the machine.
+func (m *Machine) OnAcquire(fn func(key string, busy bool)) { m.onAcquire = fn }
 
 // Catalog returns the last SetCatalog that took effect, or the zero value.
 func (m *Machine) Catalog() SetCatalog { return m.catalog }

@@ -18,6 +18,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -298,6 +299,47 @@ func TestDashboard_ModesAndStates(t *testing.T) {
 				require.Contains(t, html, text, path)
 			}
 		}
+	})
+}
+
+func TestDashboard_HotKeysCountEachSetOnce(t *testing.T) {
+	for name, groups := range map[string][]int{"one group": {1, 1, 1}, "two groups": {1, 2, 2}, "three groups": {1, 2, 3}} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				const transfers = 20
+				s, ctx := newSite(t, 1, Options{}), testContext(t)
+				a, b, c := s.KeyIn(groups[0], "a"), s.KeyIn(groups[1], "b"), s.KeyIn(groups[2], "c")
+				var workers sync.WaitGroup
+				for _, keys := range [][]string{{a, b}, {b, c}, {a, c}, {a, b, c}} {
+					workers.Go(func() {
+						for i := range transfers {
+							assert.NoError(t, s.coordinator(1).DoAll(ctx, keys, func(context.Context, *coordinator.LeaseSet) error {
+								time.Sleep(time.Duration(i) * 10 * time.Millisecond) // only the longer holds are confirmed
+								return nil
+							}))
+						}
+					})
+				}
+				workers.Wait()
+				requests := map[string]int64{}
+				for _, k := range s.view("").Hot {
+					requests[k.Key] = k.Requests
+					require.Positive(t, k.Busy, k.Key)
+				}
+				require.Equal(t, map[string]int64{a: 3 * transfers, b: 3 * transfers, c: 3 * transfers}, requests)
+			})
+		})
+	}
+}
+
+func TestDashboard_HotKeysCountFailedTryOfSet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, Options{})
+		free, locked := s.KeyIn(1, "free"), s.KeyIn(2, "locked")
+		s.hold(1, nil, locked)
+		_, err := s.coordinator(1).TryAcquireAll(testContext(t), []string{free, locked})
+		require.ErrorIs(t, err, coordinator.ErrLocked)
+		require.Equal(t, []hotKey{{Key: locked, Requests: 2, Busy: 1}, {Key: free, Requests: 1}}, s.view("").Hot)
 	})
 }
 

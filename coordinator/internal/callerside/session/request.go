@@ -42,6 +42,8 @@ type request struct {
 	endBy endKind // valid while releasing
 	// hasDelay is set if the request has a minimum hold or lock-delay, or may be detached.
 	hasDelay bool
+	// tentative is set if the request has Options.Tentative.
+	tentative bool
 	// retry is set if the request must be resubmitted once it is released.
 	retry bool
 	// revokeSeen is set once the session has handled the request's revocation.
@@ -57,9 +59,11 @@ type request struct {
 }
 
 // leaseEnd returns the kind that ends r's lease. The kinds differ only for a lease with a
-// delay, so any other lease ends with a plain release.
+// delay, and for the withdrawal of a tentative lease, which must not count toward the hot keys. Any
+// other lease ends with a plain release.
 func (r *request) leaseEnd(by endKind) endKind {
-	if r.hasDelay {
+	withdrawn := r.tentative && by == cancel
+	if r.hasDelay || withdrawn {
 		return by
 	}
 	return release

@@ -105,7 +105,7 @@ func (s *Session) Acquire(ref Ref, args Request, now clock.Instant) {
 		s.emit(Finished{Ref: ref})
 		return
 	}
-	r := &request{ref: ref, after: s.lastSeq, phase: requested, ttl: args.TTL, args: &args, hasDelay: args.HasDelay()}
+	r := &request{ref: ref, after: s.lastSeq, phase: requested, ttl: args.TTL, args: &args, hasDelay: args.HasDelay(), tentative: args.Tentative}
 	s.byRef[ref] = r
 	s.submit(r)
 }

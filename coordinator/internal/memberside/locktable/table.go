@@ -241,16 +241,14 @@ func (t *Table) applyRun(entries []Entry) (count int) {
 	return count
 }
 
-// countAcquire adds a request to the hot keys. The caller holds mu.
-func (t *Table) countAcquire(claims []statemachine.Claim, busy bool) {
+// countAcquire adds a request for key to the hot keys. The caller holds mu.
+func (t *Table) countAcquire(key string, busy bool) {
 	// A replica that restarts or catches up applies entries that can be days old. Their keys would
 	// look hot now.
 	if t.appliedAt.Sub(t.sentAt) > protocol.HotKeyPeriod {
 		return
 	}
-	for _, claim := range claims {
-		t.hotKeys.Add(t.appliedAt, claim.Key, 1, busy)
-	}
+	t.hotKeys.Add(t.appliedAt, key, 1, busy)
 }
 
 // HotKeys returns the keys that were requested most, as input for protocol.Hottest. Each request
