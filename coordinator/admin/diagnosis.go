@@ -25,10 +25,10 @@ const (
 // Diagnosis is the result of [Cluster.Diagnose]. The wording of its texts may change.
 type Diagnosis struct {
 	Health Health
-	// Reason is the most serious problem. It is empty if the cluster is healthy.
-	Reason string
-	// Effect says what follows from Reason, and NextStep what to do. They are empty if Reason says
-	// that itself.
+	// Problem is the most serious one that was found. It is empty if the cluster is healthy.
+	Problem string
+	// Effect says what follows from Problem, and NextStep what to do. They are empty if Problem
+	// says that itself.
 	Effect, NextStep string
 	// LastResort says how to regain a quorum if NextStep is impossible. It may be empty.
 	LastResort string
@@ -45,16 +45,16 @@ func (c Cluster) Diagnose() Diagnosis {
 		}
 	}
 	if o := c.Outage; !o.IsZero() {
-		return Diagnosis{Health: Unavailable, Reason: o.Problem, Effect: o.Effect, NextStep: o.NextStep}
+		return Diagnosis{Health: Unavailable, Problem: o.Problem, Effect: o.Effect, NextStep: o.NextStep}
 	}
 	if len(c.Members) == 0 && len(c.Groups) == 0 && len(c.Pending) == 0 {
-		return Diagnosis{Health: Unknown, Reason: "the process does not know the members"}
+		return Diagnosis{Health: Unknown, Problem: "the process does not know the members"}
 	}
-	if reason := c.quorumProblem(); reason != "" {
+	if problem := c.quorumProblem(); problem != "" {
 		return Diagnosis{
-			Health: Unavailable,
-			Reason: reason,
-			Effect: "those groups grant no locks, and their leases end",
+			Health:  Unavailable,
+			Problem: problem,
+			Effect:  "those groups grant no locks, and their leases end",
 			NextStep: "if the missing members are running, repair the network or their problems; otherwise start them with their data " +
 				"directories, or on ephemeral storage start new processes, and check the status again",
 			LastResort: "only if their data is lost for good, see `palisadectl help recover`; a recovery ends all leases",
@@ -64,17 +64,17 @@ func (c Cluster) Diagnose() Diagnosis {
 		if p.Node != 0 {
 			continue // only the wait of a new cluster concerns no member
 		}
-		reason := "recovering: a new cluster has replaced the previous one"
+		problem := "recovering: a new cluster has replaced the previous one"
 		if c.Generation == 0 {
-			reason = "starting: a new cluster waits before its first lock"
+			problem = "starting: a new cluster waits before its first lock"
 		}
-		return Diagnosis{Health: Unavailable, Reason: reason, Effect: p.Blocked, NextStep: "wait, and keep the processes running"}
+		return Diagnosis{Health: Unavailable, Problem: problem, Effect: p.Blocked, NextStep: "wait, and keep the processes running"}
 	}
-	if reason := c.replicaProblem(); reason != "" {
+	if problem := c.replicaProblem(); problem != "" {
 		return Diagnosis{
-			Health: Degraded,
-			Reason: reason,
-			Effect: c.describeTolerance(),
+			Health:  Degraded,
+			Problem: problem,
+			Effect:  c.describeTolerance(),
 			NextStep: "stop no other member; if this lasts, repair or restart the affected member; " +
 				"if that member stays down, start another process to replace it; see docs/runbooks.md",
 		}
@@ -86,7 +86,7 @@ func (c Cluster) Diagnose() Diagnosis {
 }
 
 func (w Warning) diagnosis(health Health) Diagnosis {
-	return Diagnosis{Health: health, Reason: w.Problem, Effect: w.Effect, NextStep: w.NextStep}
+	return Diagnosis{Health: health, Problem: w.Problem, Effect: w.Effect, NextStep: w.NextStep}
 }
 
 // replicaProblem returns the first problem of a member or a group, or "".
@@ -129,7 +129,7 @@ func (c Cluster) quorumProblem() string {
 	if len(groups) == 0 {
 		return ""
 	}
-	reason := "no quorum in " + catalog.FormatGroups(groups, len(c.Groups))
+	problem := "no quorum in " + catalog.FormatGroups(groups, len(c.Groups))
 	var missing []string
 	for _, m := range c.Members {
 		if m.Problem != "" && slices.Contains(voters, m.ID) {
@@ -137,7 +137,7 @@ func (c Cluster) quorumProblem() string {
 		}
 	}
 	if len(missing) > 0 {
-		reason += " (members with a problem: " + strings.Join(missing, ",") + ")"
+		problem += " (members with a problem: " + strings.Join(missing, ",") + ")"
 	}
-	return reason
+	return problem
 }

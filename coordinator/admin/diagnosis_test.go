@@ -16,10 +16,10 @@ func TestDiagnose_WithoutMembers(t *testing.T) {
 
 func TestDiagnose_WaitOfNewCluster(t *testing.T) {
 	c := Cluster{Pending: []PendingStep{{Blocked: "locks are granted in 1s"}}}
-	require.Regexp(t, "^starting", c.Diagnose().Reason)
+	require.Regexp(t, "^starting", c.Diagnose().Problem)
 	require.Equal(t, "locks are granted in 1s", c.Diagnose().Effect)
 	c.Generation = 1
-	require.Regexp(t, "^recovering", c.Diagnose().Reason)
+	require.Regexp(t, "^recovering", c.Diagnose().Problem)
 }
 
 func TestDiagnose_SaysWhetherAnotherMemberMayFail(t *testing.T) {

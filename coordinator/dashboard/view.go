@@ -65,7 +65,7 @@ type nodeView struct {
 // diagnosisView mirrors admin.Diagnosis.
 type diagnosisView struct {
 	Health     admin.Health `json:"health"`
-	Reason     string       `json:"reason,omitempty"`
+	Problem    string       `json:"problem,omitempty"`
 	Effect     string       `json:"effect,omitempty"`
 	NextStep   string       `json:"next_step,omitempty"`
 	LastResort string       `json:"last_resort,omitempty"`

@@ -78,7 +78,7 @@ func awaitQuorumProblem(ctx context.Context, client *coordinator.Coordinator, ne
 			return needs(g.Group, len(info.Groups)) && g.Running < g.Quorum()
 		})
 		if lost && lostBefore {
-			return info.Diagnose().Reason
+			return info.Diagnose().Problem
 		}
 		lostBefore = lost
 	}

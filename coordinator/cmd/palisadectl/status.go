@@ -19,7 +19,7 @@ type clusterView struct {
 	ID             coordinator.ClusterID `json:"cluster_id"`
 	Generation     uint64                `json:"generation"`
 	Health         string                `json:"health"`
-	Reason         string                `json:"reason,omitzero"`
+	Problem        string                `json:"problem,omitzero"`
 	Effect         string                `json:"effect,omitzero"`
 	NextStep       string                `json:"next_step,omitzero"`
 	LastResort     string                `json:"last_resort,omitzero"`
@@ -77,7 +77,7 @@ type stepView struct {
 func newClusterView(info admin.Cluster) clusterView {
 	d := diagnose(info)
 	v := clusterView{
-		Name: info.Name, ID: info.ID, Generation: info.Generation, Health: string(d.Health), Reason: d.Reason, Stale: info.Stale,
+		Name: info.Name, ID: info.ID, Generation: info.Generation, Health: string(d.Health), Problem: d.Problem, Stale: info.Stale,
 		Effect: d.Effect, NextStep: d.NextStep, LastResort: d.LastResort,
 		Version: info.Version, Replicas: info.Replicas, MaxTTL: info.MaxTTL.Seconds(), MachineVersion: info.MachineVersion,
 		Size: info.Size, Spares: []memberView{},
@@ -119,7 +119,7 @@ func diagnose(info admin.Cluster) admin.Diagnosis {
 	if info.Stale && d.Health != admin.Unavailable && d.Health != admin.Unsafe {
 		return admin.Diagnosis{
 			Health:   admin.Unavailable,
-			Reason:   "group 1 did not respond",
+			Problem:  "group 1 did not respond",
 			Effect:   "its locks may have stopped, and this status may be stale",
 			NextStep: "repeat the command with --command-timeout 1m; if this lasts, check the members' logs, CPUs, disks and network",
 		}
@@ -210,7 +210,7 @@ func healthRows(t table, info admin.Cluster) {
 	if d.Health == admin.AtRisk || d.Health == admin.Unsafe {
 		d = admin.Diagnosis{Health: d.Health} // the rest is among the warnings
 	}
-	field("Health:", strings.TrimSuffix(string(d.Health)+": "+d.Reason, ": "))
+	field("Health:", strings.TrimSuffix(string(d.Health)+": "+d.Problem, ": "))
 	field("Effect:", d.Effect)
 	field("Next step:", d.NextStep)
 	field("Last resort:", d.LastResort)

@@ -105,7 +105,7 @@ func TestWarnings_DeadPodStaysListed(t *testing.T) {
 		d.create(1)
 		time.Sleep(gracePeriod)
 		diagnosis := diagnosisOf(d.pods[0])
-		require.Contains(t, diagnosis.Reason, "no answer from "+dead.Address())
+		require.Contains(t, diagnosis.Problem, "no answer from "+dead.Address())
 		require.Regexp(t, "^someone must act.*make sure that its machine is off", diagnosis.NextStep)
 
 		d.listed.Delete(hostOf(dead))
@@ -237,7 +237,7 @@ func TestDiagnosis_FirstDeploymentIsStarting(t *testing.T) {
 		d := newDeployment(t)
 		pod := d.create(3, logTo(&log))[0]
 		time.Sleep(10 * time.Second)
-		require.Regexp(t, "^starting", diagnosisOf(pod).Reason)
+		require.Regexp(t, "^starting", diagnosisOf(pod).Problem)
 		texts := fmt.Sprint(diagnosisOf(pod), admin.DescribeLocal(pod.Coordinator()), pod.Coordinator().Available())
 		d.requireSettled(3, time.Minute)
 		require.NotContains(t, texts+log.String(), "recover")
