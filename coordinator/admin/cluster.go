@@ -75,19 +75,6 @@ type Cluster struct {
 	Warnings []Warning
 }
 
-// A Warning describes a condition that would make a later failure worse. A warning of the kind
-// "second_cluster" is more urgent; see [Unsafe].
-type Warning struct {
-	// Kind identifies the condition, such as "low_disk". "Warnings" in docs/runbooks.md lists the
-	// kinds. They do not change, but later versions may add others.
-	Kind string `json:"kind"`
-
-	// The wording of these texts may change.
-	Problem  string `json:"problem"`   // what is wrong
-	Effect   string `json:"effect"`    // what follows from that
-	NextStep string `json:"next_step"` // what to do
-}
-
 // Label returns the text by which people know a member or spare. That is its name, followed by "#"
 // and its ID if another process has the same name, or if the name is a number. For a node that is
 // not listed, it is the ID.
@@ -248,7 +235,7 @@ func clusterInfo(name string, s catalog.Status, stale bool) Cluster {
 		AutoRepair:     autoRepairInfo(s.AutoRepair),
 	}
 	for _, w := range s.Warnings {
-		info.Warnings = append(info.Warnings, Warning(w))
+		info.Warnings = append(info.Warnings, Warning{Kind: WarningKind(w.Kind), Problem: w.Problem, Effect: w.Effect, NextStep: w.NextStep})
 	}
 	for i, g := range s.Groups {
 		var lags []Lag

@@ -40,7 +40,7 @@ type Diagnosis struct {
 func (c Cluster) Diagnose() Diagnosis {
 	// A second cluster comes first, because the advice for an outage assumes that there is none.
 	for _, w := range c.Warnings {
-		if w.Kind == catalog.WarnSecondCluster {
+		if w.Kind == WarningSecondCluster {
 			return w.diagnosis(Unsafe)
 		}
 	}

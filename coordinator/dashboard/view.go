@@ -71,6 +71,14 @@ type diagnosisView struct {
 	LastResort string       `json:"last_resort,omitempty"`
 }
 
+// warningView mirrors admin.Warning.
+type warningView struct {
+	Kind     admin.WarningKind `json:"kind"`
+	Problem  string            `json:"problem"`
+	Effect   string            `json:"effect"`
+	NextStep string            `json:"next_step"`
+}
+
 type peerView struct {
 	ID        uint64 `json:"id"` // 0 for a seed
 	Name      string `json:"name"`
@@ -87,7 +95,7 @@ type membershipView struct {
 	Members    []memberView          `json:"members"`       // followed by the spares
 	Steps      int                   `json:"pending_steps"` // including those not listed
 	Pending    []stepView            `json:"pending"`       // blocked steps first
-	Warnings   []admin.Warning       `json:"warnings,omitempty"`
+	Warnings   []warningView         `json:"warnings,omitempty"`
 	AutoRepair autoRepairView        `json:"auto_repair"`
 }
 
@@ -447,7 +455,10 @@ func (v *overview) setMembership(h health) {
 	if len(info.Members) == 0 {
 		return
 	}
-	view := &membershipView{ClusterID: info.ID, Generation: info.Generation, Size: info.Size, Steps: len(info.Pending), Pending: []stepView{}, Warnings: info.Warnings}
+	view := &membershipView{ClusterID: info.ID, Generation: info.Generation, Size: info.Size, Steps: len(info.Pending), Pending: []stepView{}}
+	for _, w := range info.Warnings {
+		view.Warnings = append(view.Warnings, warningView(w))
+	}
 	view.AutoRepair = autoRepairView{Enabled: !info.AutoRepair.Disabled, Totals: info.AutoRepair.Totals}
 	for _, r := range info.AutoRepair.Recent {
 		if r.Action != admin.RepairHandover { // every rollout causes those

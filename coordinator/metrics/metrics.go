@@ -460,7 +460,7 @@ func collectMembership(info admin.Cluster, gauge func(*prometheus.Desc, float64,
 		kinds[kind] = 0
 	}
 	for _, w := range info.Warnings {
-		kinds[w.Kind]++
+		kinds[string(w.Kind)]++
 	}
 	for kind, n := range kinds {
 		gauge(warnings, n, kind)

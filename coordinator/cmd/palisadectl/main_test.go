@@ -434,7 +434,7 @@ func TestStatus_ShowsWarnings(t *testing.T) {
 	statusTable(table{writer}, info)
 	require.NoError(t, writer.Flush())
 	require.Regexp(t, `Health: +at risk\nWarning: +\[low_disk\] first\nEffect: +cost\nNext step: +remedy\nWarning: +\[starved\] second\n`, out.String())
-	require.Equal(t, info.Warnings, newClusterView(info).Warnings)
+	require.Equal(t, []warningView{{"low_disk", "first", "cost", "remedy"}, {"starved", "second", "", ""}}, newClusterView(info).Warnings)
 }
 
 func TestStatus_FailsBesideSecondCluster(t *testing.T) {

@@ -33,7 +33,7 @@ type clusterView struct {
 	Spares         []memberView          `json:"spares"`
 	Groups         []groupView           `json:"groups"`
 	Pending        []stepView            `json:"pending"`
-	Warnings       []admin.Warning       `json:"warnings"`
+	Warnings       []warningView         `json:"warnings"`
 	AutoRepair     autoRepairView        `json:"auto_repair"`
 }
 
@@ -74,6 +74,13 @@ type stepView struct {
 	Blocked string             `json:"blocked,omitzero"`
 }
 
+type warningView struct {
+	Kind     admin.WarningKind `json:"kind"`
+	Problem  string            `json:"problem"`
+	Effect   string            `json:"effect"`
+	NextStep string            `json:"next_step"`
+}
+
 func newClusterView(info admin.Cluster) clusterView {
 	d := diagnose(info)
 	v := clusterView{
@@ -81,7 +88,7 @@ func newClusterView(info admin.Cluster) clusterView {
 		Effect: d.Effect, NextStep: d.NextStep, LastResort: d.LastResort,
 		Version: info.Version, Replicas: info.Replicas, MaxTTL: info.MaxTTL.Seconds(), MachineVersion: info.MachineVersion,
 		Size: info.Size, Spares: []memberView{},
-		Pending: []stepView{}, Warnings: append([]admin.Warning{}, info.Warnings...), AutoRepair: newAutoRepairView(info.AutoRepair),
+		Pending: []stepView{}, Warnings: []warningView{}, AutoRepair: newAutoRepairView(info.AutoRepair),
 	}
 	for _, m := range info.Members {
 		v.Members = append(v.Members, memberView(m))
@@ -98,6 +105,9 @@ func newClusterView(info admin.Cluster) clusterView {
 	}
 	for _, p := range info.Pending {
 		v.Pending = append(v.Pending, stepView{Node: p.Node, Group: p.Group, Action: p.Action, Blocked: p.Blocked})
+	}
+	for _, w := range info.Warnings {
+		v.Warnings = append(v.Warnings, warningView(w))
 	}
 	return v
 }
@@ -218,7 +228,7 @@ func healthRows(t table, info admin.Cluster) {
 		field("Problem:", m.Problem)
 	}
 	for _, warning := range info.Warnings {
-		field("Warning:", "["+warning.Kind+"] "+warning.Problem)
+		field("Warning:", "["+string(warning.Kind)+"] "+warning.Problem)
 		field("Effect:", warning.Effect)
 		field("Next step:", warning.NextStep)
 	}
