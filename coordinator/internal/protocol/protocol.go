@@ -183,8 +183,8 @@ var ErrNoMemberReached = errors.New("check that the members are running, and tha
 var ErrRequestTimeout = errors.New("timeout")
 
 // ErrOverQuota means that a member has refused a query or connection because of a quota. The member
-// is healthy.
-var ErrOverQuota = errors.New("quota exceeded")
+// is healthy. The text does not mention the quota, because the errors around it do.
+var ErrOverQuota = errors.New("refused")
 
 // Version is the version of the protocols of all services. A release that changes one of them
 // increments it, and must still speak the version before; see netstream.Config.Version.

@@ -96,7 +96,7 @@ func Dial(ctx context.Context, endpoint *netstream.Endpoint, address string, sec
 	case w.Denied:
 		err = catalog.ErrPermissionDenied.Errorf("%s", w.Error)
 	case w.OverQuota:
-		err = fmt.Errorf("%w: %s", protocol.ErrOverQuota, w.Error)
+		err = fmt.Errorf("%w by the member: %s", protocol.ErrOverQuota, w.Error)
 	case !w.Outage.IsZero():
 		err = protocol.OutageError(w.Outage)
 	case w.Error != "":
@@ -294,7 +294,7 @@ func (c *Conn) call(ctx context.Context, semaphore chan struct{}, r wire.Request
 	select {
 	case response := <-responses:
 		if response.OverQuota {
-			return wire.Response{}, fmt.Errorf("%w on %s: %s", protocol.ErrOverQuota, c.Label(), response.Error)
+			return wire.Response{}, fmt.Errorf("%w by %s: %s", protocol.ErrOverQuota, c.Label(), response.Error)
 		}
 		if response.Error != "" {
 			return wire.Response{}, fmt.Errorf("%s: %s", c.Label(), response.Error)

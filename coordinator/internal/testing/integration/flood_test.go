@@ -43,6 +43,7 @@ func TestFlood_Watches(t *testing.T) {
 		}
 		err := watch(noisy, "more")
 		require.ErrorIs(t, err, coordinator.ErrLimitExceeded)
+		require.ErrorContains(t, err, "limit exceeded: refused by ")
 		require.ErrorContains(t, err, `4 for client "noisy"`)
 		require.ErrorContains(t, err, "ClientLimits.MaxWatches")
 		require.NoError(t, watch(c.AddClientAs("quiet"), "more"))
