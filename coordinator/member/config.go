@@ -138,7 +138,7 @@ type Config struct {
 	// Advertise is the host:port that this member gives to its peers and clients. The default is
 	// Listen if that has a host, or else the seed's address at which the process reaches itself, or
 	// else its local address towards another process. Set it if none of these works, for example
-	// behind NAT.
+	// behind NAT. The default follows a change of the IP address only after a restart.
 	Advertise string
 
 	// Groups is the number of Raft groups that keys are sharded over, from 1 to

@@ -83,9 +83,11 @@ func (r Round) leadsToAsker(address string) bool {
 	return r.any(func(a Answer) bool { return a.At == address && a.Node == r.Answers[0].Node })
 }
 
-// unlistedAdvice ends the errors that a Service causes if it lists only the pods that are ready.
-const unlistedAdvice = "if this lasts for more than a minute, check Seeds, " +
-	"and in Kubernetes set publishNotReadyAddresses: true in the headless Service"
+// unlistedAdvice ends the errors for seeds that are wrong, or that list only the processes that are
+// ready.
+const unlistedAdvice = "if this lasts for more than a minute, check that " + listingAdvice + "; " +
+	"DNS must list processes that are not ready (in Kubernetes, set publishNotReadyAddresses: true; " +
+	"in Swarm, use /livez as the health check)"
 
 // checkSeeds returns an error unless the seeds of the asker lead to itself and to the others.
 //
@@ -108,6 +110,12 @@ func (r Round) checkSeeds(previous string) error {
 
 	// The previous address counts, so that a rolling restart need not wait for a DNS cache.
 	own := count(addresses, func(address string) bool { return r.leadsToAsker(address) || address == previous })
+	hasFailed := func(address string) bool { return r.Errors[address] != nil }
+	if own == 0 && slices.ContainsFunc(addresses, hasFailed) {
+		return fmt.Errorf("the seeds do not lead to this process: if it cannot reach its own address, "+
+			"check the port, that Listen and Advertise are not loopback addresses, "+
+			"and behind NAT set Advertise to that IP address and port, and Listen to the local port; otherwise, %s", unlistedAdvice)
+	}
 	if own == 0 {
 		return fmt.Errorf("the seeds do not lead to this process: %s", unlistedAdvice)
 	}
@@ -119,7 +127,7 @@ func (r Round) checkSeeds(previous string) error {
 	}
 	if others := len(addresses) - own; others < needed {
 		return fmt.Errorf("the seeds lead to %d of %d processes: start the others, "+
-			"or check Size and that Seeds lists all, including those of the previous release", 1+others, self.Config.Size)
+			"or check Size and that %s; it must also list the previous release", 1+others, self.Config.Size, listingAdvice)
 	}
 	return nil
 }
@@ -141,7 +149,7 @@ func (r Round) checkUnresolved() error {
 			return a.Node != self.Node && a.Ready && slices.Contains(a.Lookup.Unresolved, seed)
 		})
 		if !shared {
-			return fmt.Errorf("cannot resolve the seed %s: %s", seed, unlistedAdvice)
+			return fmt.Errorf("cannot resolve the seed %s: check its spelling; %s", seed, unlistedAdvice)
 		}
 	}
 	return nil

@@ -139,25 +139,38 @@ func (r Round) describeSilent(silent []string) string {
 	return "no answer from " + strings.Join(names, ", ")
 }
 
+// listingAdvice ends the errors for seeds that may omit a process.
+const listingAdvice = "Seeds lists every process, and no load balancer (in Swarm, use tasks.NAME)"
+
 // checkSize returns an error unless enough processes have answered for a new cluster. It uses the
 // highest configured size, so that one process with a Size of 1 cannot decide for the others.
+// Processes that advertise the same address count as one, because their peers can dial only one.
 func (r Round) checkSize() error {
 	size := 0
 	for _, a := range r.Answers {
 		size = max(size, a.Config.Size)
 	}
 	var staying []NodeID
+	var advertised []string
 	for _, a := range r.Processes() {
 		if !a.Report.Stopping {
 			staying = append(staying, a.Node)
+			advertised = append(advertised, a.Report.Address)
 		}
 	}
 	if len(staying) < size {
 		return obstacle{
 			kind:    WarnTooFewProcesses,
 			problem: fmt.Sprintf("the seeds lead to %d of the %d processes that a new cluster needs", len(staying), size),
-			remedy:  "start the others and wait until DNS lists them, or check Seeds and Size",
+			remedy:  "start the others and wait until DNS lists them, or check Size and that " + listingAdvice,
 			subject: fmt.Sprint(staying), // in a rollout, a different process is missing each time
+		}
+	}
+	if distinct := sortedSet(advertised); len(distinct) < size {
+		return obstacle{
+			kind:    WarnTooFewProcesses,
+			problem: fmt.Sprintf("the %d processes advertise only %s", len(staying), strings.Join(distinct, ", ")),
+			remedy:  "set Advertise in each to the address at which the others reach it",
 		}
 	}
 	return nil

@@ -37,6 +37,10 @@ const (
 	// than for the others. After a loss they never answer, and every round would last as long as a
 	// dial.
 	unlistedDelay = time.Second
+	// ownLookupTimeout is how long a round waits for the name that the local node advertises. A
+	// slower lookup goes on, and a later round has its result. It must exceed the time after which
+	// netstream.Endpoint.LookupHost returns that previous result.
+	ownLookupTimeout = 500 * time.Millisecond
 	// maxAddresses limits the addresses that one round dials, and maxDials those that it dials at
 	// once.
 	maxAddresses = 1024
@@ -198,12 +202,12 @@ func (c Client) askAll(ctx context.Context, round catalog.Round, q Question) cat
 	}
 	results := make(chan result)
 	var giveUp <-chan time.Time // set while only unlisted addresses remain
-	ctx, cancel := context.WithCancel(ctx)
+	asking, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for c.Endpoint != nil && len(list.waiting)+len(list.running) > 0 {
 		for _, address := range list.start() {
 			go func() {
-				answer, err := c.Ask(ctx, address, q)
+				answer, err := c.Ask(asking, address, q)
 				results <- result{address, answer, err}
 			}()
 		}
@@ -220,18 +224,48 @@ func (c Client) askAll(ctx context.Context, round catalog.Round, q Question) cat
 			continue
 		}
 		list.finish(next.address)
-		switch {
-		case next.err == nil:
-			round.Answers = append(round.Answers, next.answer)
-			list.addNamed(next.answer)
-		case c.Local != nil && next.address == local.Report.Address && errors.Is(next.err, netstream.ErrUnreachable):
-			round.Answers[0].At = next.address // behind NAT, a process may be unable to dial its own address
-		default:
+		if next.err != nil {
 			round.Errors[next.address] = next.err
+			continue
+		}
+		round.Answers = append(round.Answers, next.answer)
+		list.addNamed(next.answer)
+	}
+	if len(round.Errors) > 0 {
+		// Behind NAT, a process may be unable to dial its own address.
+		for _, address := range c.ownAddresses(ctx, local.Report.Address) {
+			if errors.Is(round.Errors[address], netstream.ErrUnreachable) {
+				delete(round.Errors, address)
+				local.At = address
+				round.Answers = append(round.Answers, local)
+			}
 		}
 	}
 	round.Ended = time.Now()
 	return round
+}
+
+// ownAddresses returns the address that the local node advertises, and the same with an IP address
+// for its name, as a lookup would list it.
+//
+// A name stands for an IP address only if it has exactly one. That is where the peers dial this
+// node, so a node that is wrong about it cannot work as a member. With several, this could happen:
+//
+//  1. All processes advertise the name of their service.
+//  2. The members are cut off, and new processes take each silent address for their own.
+//  3. Their rounds are complete, although the members still grant locks.
+func (c Client) ownAddresses(ctx context.Context, advertised string) []string {
+	name, port, err := net.SplitHostPort(advertised)
+	if err != nil {
+		return nil // the process is not a node, or has yet to learn its address
+	}
+	ctx, cancel := context.WithTimeout(ctx, ownLookupTimeout)
+	defer cancel()
+	hosts, err := c.Endpoint.LookupHost(ctx, name)
+	if err != nil || len(hosts) != 1 {
+		return []string{advertised}
+	}
+	return []string{advertised, net.JoinHostPort(hosts[0], port)}
 }
 
 // Ask sends q to one address.

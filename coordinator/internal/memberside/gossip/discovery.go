@@ -547,6 +547,7 @@ func (g *Gate) observeAnswer(stream *netstream.Stream, a catalog.Answer) error {
 	g.mu.Lock()
 	if p := g.peers[a.Node]; p != nil && !p.responds() {
 		p.moveTo(a.Report.Address)
+		p.answeredAt = a.At
 	}
 	g.mu.Unlock()
 

@@ -63,6 +63,7 @@ type peer struct {
 	displaced  bool               // another peer has responded at address since; see Resolve
 	advertised string             // address in the peer's last request
 	listed     string             // address in the catalog, at the last Publish
+	answeredAt string             // where it has answered in a round since it last responded, or ""
 	cancelDial context.CancelFunc // ends the latest call of Gate.dial; nil before the first
 	redial     bool               // close the stream and dial again; see observeRequest
 	name       string             // the last that it reported; the catalog has none for a spare
@@ -204,6 +205,12 @@ func (g *Gate) record(p *peer, state peerState, address string, report catalog.R
 	p.state = state
 	p.report = report
 	p.name = cmp.Or(report.Name, p.name)
+	if p.responds() {
+		p.answeredAt = ""
+	}
+	if p.answeredAt != "" && p.answeredAt != address && errors.Is(err, netstream.ErrUnreachable) {
+		err = fmt.Errorf("%w; the process has answered at %s, so check its Advertise", err, p.answeredAt)
+	}
 	p.err = err
 	p.finished = p.started
 	p.rejected = rejected

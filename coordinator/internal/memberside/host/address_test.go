@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
 // moves says whose address each member takes.
@@ -122,4 +124,93 @@ func TestAddresses_ExchangedBehindNames(t *testing.T) {
 			require.Equal(t, want, n.in().publisher.describe(c).Members)
 		}
 	})
+}
+
+// useIPAddresses puts each node N at 10.0.0.N, to which the name node-N resolves. The name "all"
+// resolves to every node. change can edit the configuration, in which the seeds and Advertise are
+// names.
+func (cl *cluster) useIPAddresses(change func(*Config)) {
+	cl.network.SetLookup(func(ctx context.Context, _, name string) ([]string, error) {
+		wait.Sleep(ctx, election) // longer than a round waits for the name in Advertise
+		if name == "all" {
+			return []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"}, nil
+		}
+		return []string{strings.Replace(name, "node-", "10.0.0.", 1)}, nil
+	})
+	cl.configure = func(cfg *Config) {
+		cfg.Listen = ipAddress(cfg.Node)
+		change(cfg)
+	}
+}
+
+func ipAddress(id nodeID) string { return fmt.Sprintf("10.0.0.%d:1", id) }
+
+// Behind NAT, a process may be unable to dial the address that it advertises.
+func TestAddresses_NoHairpinNAT(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.useIPAddresses(func(cfg *Config) {
+			cl.network.BlackHole(cfg.Listen, cfg.Listen)
+			if cfg.Node == 3 {
+				cfg.Advertise = cfg.Listen // the others advertise names
+			}
+		})
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		for _, n := range cl.nodes {
+			require.NoError(t, n.Health().SeedsErr)
+		}
+	})
+}
+
+// All nodes make the same mistake, and the errors of node 1 must name the cure.
+func TestAddresses_Mistakes(t *testing.T) {
+	for name, tc := range map[string]struct {
+		noHairpin bool
+		change    func(*Config)
+		want      string
+	}{
+		"NAT, and Advertise is private": {
+			noHairpin: true,
+			change:    func(cfg *Config) { cfg.Advertise = fmt.Sprintf("172.17.0.%d:1", cfg.Node) },
+			want:      "do not lead to this process.*behind NAT set Advertise",
+		},
+		"NAT, and Advertise names all processes": {
+			noHairpin: true,
+			change:    func(cfg *Config) { cfg.Advertise = "all:1" },
+			want:      "no answer from 10.0.0.1:1", // it could be that of another process
+		},
+		"same Advertise": {
+			change: func(cfg *Config) { cfg.Advertise = address(1) },
+			want:   "3 processes advertise only node-1:1: set Advertise",
+		},
+		"wrong port in Advertise": {
+			change: func(cfg *Config) { cfg.Advertise += "0" },
+			want:   "answered at 10.0.0.2:1, so check its Advertise",
+		},
+		"wrong port in the seeds": {
+			change: func(cfg *Config) { cfg.Seeds = []string{"all:2"} },
+			want:   "no answer from 10.0.0.1:2.*Listen has the right port",
+		},
+		"seed is a load balancer that picks this process": {
+			change: func(cfg *Config) { cfg.Seeds = []string{address(1)} },
+			want:   "1 of 3 processes.*no load balancer.*tasks.NAME",
+		},
+		"seeds omit the process": {
+			change: func(cfg *Config) { cfg.Seeds = []string{address(2)} },
+			want:   "do not lead to this process: .*lists every process.*Swarm.*/livez",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, cl *cluster) {
+				cl.useIPAddresses(tc.change)
+				if tc.noHairpin {
+					cl.network.BlackHole(ipAddress(1), ipAddress(1))
+				}
+				cl.start(1, 2, 3)
+				time.Sleep(30 * election)
+				health := cl.nodes[1].Health()
+				require.Regexp(t, tc.want, fmt.Sprint(health.SeedsErr, health.MemberErr, health.Peers))
+			})
+		})
+	}
 }

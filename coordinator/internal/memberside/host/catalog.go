@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -190,12 +191,21 @@ func (cs *catalogStore) logChanges(old, s datadir.State) {
 // step updates the stored catalog. It retries after a shortage; any other error stops the replicas.
 func (cs *catalogStore) step(ctx context.Context) (retry bool) { return cs.update(ctx) != nil }
 
+// incompleteAdvice covers the ordinary reasons why an address is silent in a first deployment.
+const incompleteAdvice = "start each process; if it runs, check any firewall, " +
+	"and that its Listen has the right port (behind NAT, the local one) and does not resolve to a loopback address; " +
+	"if only some addresses of its name work (IPv4, but not IPv6), put those in Seeds"
+
 // memberErr explains why the node is neither a member nor a spare, or returns nil.
 func (cs *catalogStore) memberErr(s datadir.State) error {
 	const notMember = catalog.ErrNotMember
 	switch {
 	case s.Catalog == nil:
-		return notMember.Errorf("no running cluster yet: %v", cs.gate.BootstrapProblem())
+		problem := cs.gate.BootstrapProblem()
+		if errors.Is(problem, catalog.ErrIncomplete) {
+			problem = fmt.Errorf("%w: %s", problem, incompleteAdvice)
+		}
+		return notMember.Errorf("no running cluster yet: %v", problem)
 	case s.Admitted(), s.Catalog.IsSpare(s.Node):
 		return nil
 	}

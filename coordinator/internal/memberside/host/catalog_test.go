@@ -70,15 +70,6 @@ func TestBootstrap_NeedsAllMembers(t *testing.T) {
 	})
 }
 
-// Behind NAT, a process may be unable to dial the address that it advertises.
-func TestBootstrap_ProposerCannotReachItself(t *testing.T) {
-	withCluster(t, func(t *testing.T, cl *cluster) {
-		cl.network.BlackHole(address(1), address(1))
-		cl.start(1, 2, 3)
-		cl.waitReady(1, 2, 3)
-	})
-}
-
 // Close interrupts the bootstrap at each of its stages, and the next start resumes it.
 func TestBootstrap_SurvivesClose(t *testing.T) {
 	for _, victim := range []nodeID{1, 3} {
