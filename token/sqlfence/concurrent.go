@@ -16,7 +16,7 @@ import (
 // commits before a concurrent transaction begins. Every earlier holder has made its last commit by
 // then, so the concurrent transaction sees all their writes, at every isolation level.
 //
-// 2. The last statement of a concurrent transaction takes a share lock on the registration, and the
+// 2. After its last write, a concurrent transaction takes a share lock on the registration, and the
 // transaction rolls back if that is gone. Whoever raises, resets or prunes the fence deletes the
 // registration in the same transaction, which waits for those locks. So a concurrent transaction
 // commits before the fence changes, or not at all. The lock comes last so that a successor's raise
@@ -96,11 +96,10 @@ func (g *Guard[Tx]) DoConcurrentWithReceipt(
 			}
 		}
 		err = g.transaction(ctx, g.isolation, func(native Tx, tx Conn) error {
-			receipt, err = g.applyOnce(ctx, native, writes, fn)
-			if err != nil {
-				return err
-			}
-			return g.lockRegistrations(ctx, tx, writes)
+			receipt, err = g.applyOnce(ctx, native, writes, fn, func() error {
+				return g.lockRegistrations(ctx, tx, writes)
+			})
+			return err
 		})
 		successorSeen = errors.Is(err, errUnregistered)
 		if successorSeen {

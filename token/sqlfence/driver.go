@@ -63,7 +63,7 @@ func (d sqlDriver) Begin(ctx context.Context, options sql.TxOptions) (*sql.Tx, e
 	return d.db.BeginTx(ctx, &options)
 }
 
-func (sqlDriver) Adapt(tx *sql.Tx) Transaction { return sqlTransaction{sqlConn{tx}, tx} }
+func (d sqlDriver) Adapt(tx *sql.Tx) Transaction { return sqlTransaction{sqlConn{tx, d.tables}, tx} }
 
 type sqlTransaction struct {
 	sqlConn
@@ -75,15 +75,23 @@ func (t sqlTransaction) Commit(context.Context) error { return t.tx.Commit() }
 // If the rollback fails, the connection is lost and the database rolls back anyway.
 func (t sqlTransaction) Rollback(context.Context) { _ = t.tx.Rollback() }
 
-// sqlConn implements Conn for a *sql.DB or *sql.Tx.
+// sqlQuerier is a *sql.DB or *sql.Tx.
+type sqlQuerier interface {
+	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
+}
+
+// sqlConn implements Conn for database/sql.
 type sqlConn struct {
-	conn interface {
-		ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
-		QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
-	}
+	conn   sqlQuerier
+	tables *qualifier
 }
 
 func (c sqlConn) Exec(ctx context.Context, statement string, args ...any) (int64, error) {
+	statement, err := c.tables.qualify(ctx, c.conn, statement)
+	if err != nil {
+		return 0, err
+	}
 	result, err := c.conn.ExecContext(ctx, statement, args...)
 	if err != nil {
 		return 0, err
@@ -92,6 +100,10 @@ func (c sqlConn) Exec(ctx context.Context, statement string, args ...any) (int64
 }
 
 func (c sqlConn) Query(ctx context.Context, query string, args, dest []any, row func()) error {
+	query, err := c.tables.qualify(ctx, c.conn, query)
+	if err != nil {
+		return err
+	}
 	rows, err := c.conn.QueryContext(ctx, query, args...)
 	if err != nil {
 		return err

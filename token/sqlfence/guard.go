@@ -85,10 +85,12 @@ type Guard[Tx any] struct {
 
 // New returns a guard for db, which must contain the tables created by [Migrate].
 // It does not contact the database. Invalid arguments return [token.ErrInvalid].
+//
+// On MySQL, the guard always uses the tables of the database that is current at its first call.
 func New(db *sql.DB, d Dialect, c Config) (*Guard[*sql.Tx], error) {
 	var driver Driver[*sql.Tx]
 	if db != nil {
-		driver = sqlDriver{sqlConn{db}, db}
+		driver = sqlDriver{sqlConn{db, newQualifier(d)}, db}
 	}
 	return NewWithDriver(driver, d, c)
 }
@@ -133,7 +135,8 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // The function fn must write only through tx, return every error from it, and
 // neither commit nor roll back. On MySQL it must not run DDL, which commits. It
 // runs again after a conflict, so it must have no other side effects. If it fails
-// or panics, the transaction is rolled back.
+// or panics, the transaction is rolled back. If it selects another schema or database, the guard
+// goes on using the tables with which it began; see "Several schemas" in docs/fencing/sql.md.
 //
 // Besides errors from fn, the database and ctx (including its cause), Do returns:
 //   - a [*token.StaleError] if the token is below the fence;
@@ -146,7 +149,8 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // causing conflicts, Do may first commit the raise alone, as [Guard.Accept] does.
 //
 // Do runs up to two statements more than [Fence]. An idempotency key adds two for each lock key, or
-// three on MySQL.
+// three on MySQL. On PostgreSQL, three more follow if fn hides the guard's tables with another
+// search path.
 func (g *Guard[Tx]) Do(ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) error) error {
 	_, err := g.DoWithReceipt(ctx, lease, withEmptyValue(fn))
 	return err
@@ -335,7 +339,7 @@ func (g *Guard[Tx]) raiseAndApply(
 			return err
 		}
 		raised = true
-		receipt, err = g.applyOnce(ctx, native, writes, fn)
+		receipt, err = g.applyOnce(ctx, native, writes, fn, func() error { return nil })
 		return err
 	})
 	return receipt, raised, err
@@ -377,9 +381,11 @@ func (g *Guard[Tx]) write(
 // MaxValueBytes is the maximum length of the value returned by a write function.
 const MaxValueBytes = 64 << 10
 
-// applyOnce calls fn and records its receipt, unless there is one already.
+// applyOnce calls fn and records its receipt, unless there is one already. In both cases it then
+// calls finish, which can use the guard's tables whatever fn has changed in the connection.
 func (g *Guard[Tx]) applyOnce(
 	ctx context.Context, native Tx, writes []token.Write, fn func(context.Context, Tx) ([]byte, error),
+	finish func() error,
 ) (token.Receipt, error) {
 	tx := g.driver.Adapt(native)
 	mark, err := g.database.mark(ctx, tx)
@@ -389,8 +395,11 @@ func (g *Guard[Tx]) applyOnce(
 	keyed := idempotentWrites(writes)
 	for _, w := range keyed {
 		receipt, found, err := g.lockReceipt(ctx, tx, w)
-		if err != nil || found {
-			return receipt, err
+		if err != nil {
+			return token.Receipt{}, err
+		}
+		if found {
+			return receipt, finish()
 		}
 	}
 	value, err := fn(ctx, native)
@@ -403,7 +412,8 @@ func (g *Guard[Tx]) applyOnce(
 	}
 	// If fn ended the transaction, or ignored an error that ended it, the locks are gone, and a
 	// newer holder may have written. We must not record a receipt and report success.
-	err = wrapTxDone(g.database.checkMark(ctx, tx, mark))
+	changeBack, err := g.database.checkMark(ctx, tx, mark)
+	err = wrapTxDone(err)
 	if errors.Is(err, ErrTxDone) && ctx.Err() == nil {
 		return token.Receipt{}, fmt.Errorf("%w; the write function must not commit, roll back or ignore an error, "+
 			"because its writes may then commit without a fence", err)
@@ -415,9 +425,20 @@ func (g *Guard[Tx]) applyOnce(
 		value = []byte{} // nil would be NULL
 	}
 	for _, w := range keyed {
-		_, err := tx.Exec(ctx, g.queries.saveReceipt, int64(w.Token), value, w.Resource, string(w.IdempotencyKey))
+		rows, err := tx.Exec(ctx, g.queries.saveReceipt, int64(w.Token), value, w.Resource, string(w.IdempotencyKey))
 		if err != nil {
 			return token.Receipt{}, fmt.Errorf("sqlfence: save receipt: %w", wrapTxDone(err))
+		}
+		if rows == 0 { // on MySQL, a temporary table hides even a qualified name
+			return token.Receipt{}, fmt.Errorf("sqlfence: save receipt: %w", errTablesHidden)
+		}
+	}
+	if err := finish(); err != nil {
+		return token.Receipt{}, err
+	}
+	if changeBack != nil {
+		if err := changeBack(); err != nil {
+			return token.Receipt{}, fmt.Errorf("sqlfence: restore the write function's settings: %w", wrapTxDone(err))
 		}
 	}
 	return token.Receipt{Token: writes[0].Token, Value: nilIfEmpty(value)}, nil

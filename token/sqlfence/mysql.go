@@ -108,18 +108,18 @@ func (mysql) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
 
 // mark sets a savepoint, which is lost if a deadlock or DDL ends the transaction. The name is
 // unique because a write function may call Fence, and MySQL replaces a savepoint of the same name.
-func (mysql) mark(ctx context.Context, tx Conn) (string, error) {
+func (mysql) mark(ctx context.Context, tx Conn) (mark, error) {
 	savepoint := fmt.Sprintf("palisade_%x", rand.Uint64())
-	return savepoint, execAll(ctx, tx, `SAVEPOINT `+savepoint)
+	return mark{id: savepoint}, execAll(ctx, tx, `SAVEPOINT `+savepoint)
 }
 
-func (mysql) checkMark(ctx context.Context, tx Conn, mark string) error {
+func (mysql) checkMark(ctx context.Context, tx Conn, m mark) (func() error, error) {
 	const noSavepoint = 1305 // ER_SP_DOES_NOT_EXIST
-	_, err := tx.Exec(ctx, `RELEASE SAVEPOINT `+mark)
+	_, err := tx.Exec(ctx, `RELEASE SAVEPOINT `+m.id)
 	if mysqlNumber(err) == noSavepoint {
-		return fmt.Errorf("%w: %w", ErrTxDone, err)
+		return nil, fmt.Errorf("%w: %w", ErrTxDone, err)
 	}
-	return err
+	return nil, err
 }
 
 // checkActive relies on a savepoint not outlasting its statement in autocommit mode.
@@ -128,7 +128,8 @@ func (m mysql) checkActive(ctx context.Context, tx Conn) error {
 	if err != nil {
 		return err
 	}
-	return m.checkMark(ctx, tx, mark)
+	_, err = m.checkMark(ctx, tx, mark)
+	return err
 }
 
 // readsLatest is false because MySQL's variables show only the isolation level of the session.

@@ -41,12 +41,23 @@ WHERE resource = $1 AND token = $2 AND pg_try_advisory_xact_lock_shared(` + advi
 }()
 
 const (
+	// postgresTables returns the IDs of the guard's tables as one string.
+	postgresTables = `ARRAY[to_regclass('palisade_fence'), to_regclass('palisade_floor'),
+to_regclass('palisade_operation'), to_regclass('palisade_registration')]::oid[]::text`
+
+	// These read and change the settings that decide which table a name refers to.
+	postgresSettings      = `current_setting('search_path'), current_setting('role')`
+	postgresSetLocal      = `SELECT set_config('search_path', $1, true), set_config('role', $2, true)`
+	postgresSetForSession = `SELECT set_config('search_path', $1, false), set_config('role', $2, false)`
+
 	// postgresMark also stores the idle timeout in palisade.idle_timeout. If the write function
 	// then calls Fence for a second lease, that call does not replace Config.IdleTimeout by the
 	// default.
-	postgresMark = `SELECT txid_current()::text, set_config('palisade.idle_timeout', ` + postgresIdleSetting + `, true)
+	postgresMark = `SELECT txid_current()::text, ` + postgresTables + `, ` + postgresSettings + `,
+set_config('palisade.idle_timeout', ` + postgresIdleSetting + `, true)
 WHERE ` + postgresSetTimeouts + ` IS NOT NULL`
-	postgresCheckMark = `SELECT 1 WHERE txid_current_if_assigned()::text = $1`
+	postgresCheckMark = `SELECT ` + postgresTables + `, ` + postgresSettings + `
+WHERE txid_current_if_assigned()::text = $1`
 
 	// postgresRaise never returns an old fence. If it has to wait for a writer, it then updates the
 	// new row at read committed, and fails with SQLSTATE 40001 at higher isolation levels.
@@ -107,17 +118,46 @@ func (p postgres) idleSetting() string {
 	return strconv.FormatInt(p.idleTimeout.Milliseconds(), 10) + "ms"
 }
 
-func (p postgres) mark(ctx context.Context, tx Conn) (mark string, err error) {
-	_, err = queryRow(ctx, tx, postgresMark, []any{p.idleSetting()}, &mark, new(any))
-	return mark, err
+func (p postgres) mark(ctx context.Context, tx Conn) (m mark, err error) {
+	_, err = queryRow(ctx, tx, postgresMark, []any{p.idleSetting()}, &m.id, &m.tables, &m.searchPath, &m.role, new(any))
+	return m, err
 }
 
-func (postgres) checkMark(ctx context.Context, tx Conn, mark string) error {
-	same, err := queryRow(ctx, tx, postgresCheckMark, []any{mark}, new(int))
-	if err == nil && !same {
-		return ErrTxDone
+// checkMark restores the search path and the role if the guard's names no longer refer to the same
+// tables. The role matters because the path may contain "$user".
+//
+// It restores them for the session. If the write function has used SET without LOCAL, the next call
+// on this connection would otherwise begin with the other tables. The function's values return
+// until the transaction ends, because its deferred triggers run at the commit.
+func (postgres) checkMark(ctx context.Context, tx Conn, m mark) (func() error, error) {
+	changed, err := postgresReadMark(ctx, tx, m.id)
+	if err != nil || changed.tables == m.tables {
+		return nil, err
 	}
-	return err
+	if _, err := tx.Exec(ctx, postgresSetForSession, m.searchPath, m.role); err != nil {
+		return nil, err
+	}
+	restored, err := postgresReadMark(ctx, tx, m.id)
+	if err != nil {
+		return nil, err
+	}
+	if restored.tables != m.tables { // for example, because of a temporary table
+		return nil, errTablesHidden
+	}
+	return func() error {
+		_, err := tx.Exec(ctx, postgresSetLocal, changed.searchPath, changed.role)
+		return err
+	}, nil
+}
+
+// postgresReadMark describes the present state of transaction id, or returns ErrTxDone.
+func postgresReadMark(ctx context.Context, tx Conn, id string) (mark, error) {
+	m := mark{id: id}
+	same, err := queryRow(ctx, tx, postgresCheckMark, []any{id}, &m.tables, &m.searchPath, &m.role)
+	if err == nil && !same {
+		return mark{}, ErrTxDone
+	}
+	return m, err
 }
 
 // checkActive needs no statement, because PostgreSQL never leaves a transaction by itself. After an
@@ -133,8 +173,7 @@ func (postgres) readsLatest(ctx context.Context, tx Conn) (bool, error) {
 // statement has failed, PostgreSQL has discarded those already, and the session's settings apply.
 func (postgres) restart(ctx context.Context, tx Conn) error {
 	var path, role string
-	const read = `SELECT current_setting('search_path'), current_setting('role')`
-	known, err := queryRow(ctx, tx, read, nil, &path, &role)
+	known, err := queryRow(ctx, tx, `SELECT `+postgresSettings, nil, &path, &role)
 	if err != nil && sqlState(err) != postgresInFailedTransaction {
 		return err
 	}
@@ -143,7 +182,7 @@ func (postgres) restart(ctx context.Context, tx Conn) error {
 	if err != nil || !known {
 		return err
 	}
-	_, err = tx.Exec(ctx, `SELECT set_config('search_path', $1, true), set_config('role', $2, true)`, path, role)
+	_, err = tx.Exec(ctx, postgresSetLocal, path, role)
 	return err
 }
 

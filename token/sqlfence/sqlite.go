@@ -51,17 +51,17 @@ func (sqlite) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) 
 
 // mark sets a savepoint. SQLite rolls back on some errors and then runs later statements in
 // autocommit mode.
-func (sqlite) mark(ctx context.Context, tx Conn) (string, error) {
+func (sqlite) mark(ctx context.Context, tx Conn) (mark, error) {
 	const savepoint = "palisade"
-	return savepoint, execAll(ctx, tx, `SAVEPOINT `+savepoint)
+	return mark{id: savepoint}, execAll(ctx, tx, `SAVEPOINT `+savepoint)
 }
 
-func (sqlite) checkMark(ctx context.Context, tx Conn, mark string) error {
-	_, err := tx.Exec(ctx, `RELEASE `+mark)
+func (sqlite) checkMark(ctx context.Context, tx Conn, m mark) (func() error, error) {
+	_, err := tx.Exec(ctx, `RELEASE `+m.id)
 	if sqliteCode(err) == codeGeneric { // no such savepoint
-		return fmt.Errorf("%w: %w", ErrTxDone, err)
+		return nil, fmt.Errorf("%w: %w", ErrTxDone, err)
 	}
-	return err
+	return nil, err
 }
 
 // checkActive returns ErrTxDone if SQLite has already rolled back tx. A savepoint cannot show this,
