@@ -39,14 +39,15 @@ func RequireRowsAffected(result sql.Result, err error) error {
 		return err
 	}
 	if result == nil {
-		return fmt.Errorf("%w: nil result", ErrNotWritten)
+		return fmt.Errorf("%w: row count unavailable: nil result", token.ErrUnknownOutcome)
 	}
 	rows, err := result.RowsAffected()
 	if err != nil {
 		return fmt.Errorf("%w: row count unavailable: %w", token.ErrUnknownOutcome, err)
 	}
 	if rows < 1 {
-		return fmt.Errorf("%w: the row is missing, or its fence rejects the token", ErrNotWritten)
+		return fmt.Errorf("%w: possible causes are a stale token, a missing row, a repeated write under the same lease, "+
+			"and another condition of the statement", ErrNotWritten)
 	}
 	return nil
 }

@@ -21,9 +21,10 @@ var (
 	// that ended it. The guard did not record a receipt, but anything the function committed
 	// remains. From [Fence], it reports that the transaction had ended before the call.
 	ErrTxDone = errors.New("sqlfence: transaction ended early")
-	// ErrNotWritten is returned by [RequireRowsAffected] and [UpdateMySQL] if no
-	// row was written.
-	ErrNotWritten = errors.New("sqlfence: not written")
+	// ErrNotWritten is returned by [RequireRowsAffected] and [UpdateMySQL] if the statement wrote
+	// no row. The database does not say why. The token may be stale, the row may be missing, or
+	// another condition may be false, such as one that allows each lease only one write.
+	ErrNotWritten = errors.New("sqlfence: no row written")
 	// ErrSchema reports that the tables are newer than [SchemaVersion].
 	ErrSchema = errors.New("sqlfence: unsupported schema")
 )

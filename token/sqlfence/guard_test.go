@@ -301,11 +301,11 @@ func TestRequireRowsAffected(t *testing.T) {
 	require.NoError(t, RequireRowsAffected(driver.RowsAffected(2), nil))
 	for name, result := range map[string]sql.Result{
 		"no row": driver.RowsAffected(0), "negative": driver.RowsAffected(-1),
-		"nil": nil,
 	} {
 		require.ErrorIs(t, RequireRowsAffected(result, nil), ErrNotWritten, name)
 	}
 	require.ErrorIs(t, RequireRowsAffected(uncounted{}, nil), token.ErrUnknownOutcome)
+	require.ErrorIs(t, RequireRowsAffected(nil, nil), token.ErrUnknownOutcome)
 	require.Equal(t, broken, RequireRowsAffected(nil, broken))
 	require.Equal(t, broken, RequireRowsAffected(driver.RowsAffected(1), broken))
 }
