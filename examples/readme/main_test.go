@@ -56,9 +56,11 @@ func openDatabase(t *testing.T) (db *sql.DB, database, schema string) {
 	return db, database, schema
 }
 
-func TestReadme_SnippetWorksOnEmptyDatabase(t *testing.T) {
+func TestReadme_SnippetWorks(t *testing.T) {
 	db, _, schema := openDatabase(t)
 	_, err := db.Exec("CREATE SCHEMA " + schema)
+	require.NoError(t, err)
+	_, err = db.Exec("CREATE TABLE entry (account text, cents int)")
 	require.NoError(t, err)
 	t.Setenv("TMPDIR", t.TempDir())
 	readmeSnippet(t.Context(), db)
