@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"regexp"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/token"
@@ -18,6 +19,15 @@ var (
 	errDeclined = errors.New("transfer declined")
 	errReusedID = errors.New("another transfer has this id")
 )
+
+// transferTTL is how long the accounts stay locked if a process dies during a transfer. The
+// transfers that wait for them fail after workTimeout, so the default of 15 seconds is too long.
+//
+// With a short TTL, a process that pauses is more likely to lose its leases and then write. That is
+// safe, because the guard rejects the write if a later holder has written, and the caller retries.
+//
+// A TTL must be at least four election timeouts. Raise it if you raise PALISADE_ELECTION_TIMEOUT.
+const transferTTL = 4 * time.Second
 
 var validName = regexp.MustCompile(`^[\w-]{1,64}$`)
 
@@ -69,7 +79,7 @@ func (t transfer) execute(ctx context.Context, c *coordinator.Coordinator, s *st
 			return err
 		}
 		return json.Unmarshal(receipt.Value, &d)
-	})
+	}, coordinator.WithTTL(transferTTL))
 	switch {
 	case err != nil:
 		return err

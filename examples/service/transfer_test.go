@@ -29,9 +29,9 @@ func TestTransfers_KillsAndPauses(t *testing.T) {
 	const (
 		callers  = 8
 		maxCents = 5000 // high enough that some transfers are declined
-		ttl      = 2 * time.Second
+		ttl      = transferTTL
 		// A caller retries elsewhere while its first attempt is still in the paused process.
-		attemptTimeout = ttl / 2
+		attemptTimeout = ttl / 4
 	)
 	seed := testutil.Seed(t)
 	db := newDatabase(t)
@@ -140,7 +140,7 @@ func TestTransfers_KillsAndPauses(t *testing.T) {
 		for _, signal := range []func(os.Signal) *process{signalWriter, signalAny} {
 			awaitTransfers()
 			paused := signal(syscall.SIGSTOP)
-			time.Sleep(3 * ttl)
+			time.Sleep(2 * ttl)
 			paused.signal(syscall.SIGCONT)
 
 			awaitTransfers()
