@@ -41,7 +41,7 @@ func ExampleLocker() {
 
 	locker, err := gocronlock.NewLocker(c, "ledger/cron/", time.Hour)
 	check(err)
-	s, err := gocron.NewScheduler(gocron.WithDistributedLocker(locker))
+	s, err := gocron.NewScheduler(gocron.WithDistributedLocker(locker), gocron.WithLocation(time.UTC))
 	check(err)
 	defer func() { check(s.Shutdown()) }()
 

@@ -249,6 +249,17 @@ func TestWriteMonitor_OnePauseIsNoSlowDisk(t *testing.T) {
 	})
 }
 
+// On a busy disk, one worker's write begins while that of another is being synced.
+func TestWriteMonitor_OverlappingWritesShowSlowDisk(t *testing.T) {
+	const syncTime = time.Second
+	m := newWriteMonitor(Config{})
+	start := time.Now()
+	for i, want := range []bool{false, false, true} {
+		_, repeated := m.recordSlow(start.Add(time.Duration(i)*syncTime), 2*syncTime)
+		require.Equal(t, want, repeated, "write %d", i)
+	}
+}
+
 func TestWriteMonitor_FastUntilAllRecentWritesAreSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newWriteMonitor(Config{})

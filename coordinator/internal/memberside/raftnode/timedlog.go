@@ -195,7 +195,7 @@ type writeMonitor struct {
 	writers  sync.Map      // worker ID to *wait.Watchdog
 
 	mu       sync.Mutex
-	lastSlow struct{ start, end time.Time } // the latest slow write
+	lastSlow struct{ start, end time.Time } // see recordSlow
 }
 
 func newWriteMonitor(cfg Config) *writeMonitor {
@@ -280,10 +280,13 @@ func (m *writeMonitor) recordSlow(start time.Time, elapsed time.Duration) (short
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	previous := m.lastSlow
+	gap := start.Sub(previous.end)
+	if gap < 0 {
+		return 0, false // keep the earlier write, because on a busy disk each overlaps the next
+	}
 	m.lastSlow.start = start
 	m.lastSlow.end = start.Add(elapsed)
-	gap := start.Sub(previous.end)
-	return min(elapsed, previous.end.Sub(previous.start)), gap >= 0 && gap < slowWriteMemory
+	return min(elapsed, previous.end.Sub(previous.start)), gap < slowWriteMemory
 }
 
 // oldestRunning returns the start of the oldest write of entries that is still running, or zero.
