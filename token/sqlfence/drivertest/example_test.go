@@ -245,6 +245,6 @@ func Example_fenceColumn() {
 	fmt.Println(set("eve", 0, 34))
 	// Output:
 	// <nil>
-	// sqlfence: not written: the row is missing, or its fence rejects the token
-	// sqlfence: not written: the row is missing, or its fence rejects the token
+	// sqlfence: no row written: possible causes are a stale token, a missing row, a repeated write under the same lease, and another condition of the statement
+	// sqlfence: no row written: possible causes are a stale token, a missing row, a repeated write under the same lease, and another condition of the statement
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -16,13 +17,16 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
+// mysqlQualifier matches the name of the database that a guard puts before its tables.
+var mysqlQualifier = regexp.MustCompile("`\\w+`\\.")
+
 // The tests in this file act between two statements of one call.
 
 // before returns f with another pool and guard, which call hook before each statement that begins
 // with prefix. The hook's argument runs a statement on the same connection.
 func (f fixture) before(t *testing.T, fc *faultyConnector, prefix string, hook func(exec func(string))) fixture {
 	fc.before = func(conn driver.Conn, statement string) {
-		if !strings.HasPrefix(statement, prefix) {
+		if !strings.HasPrefix(mysqlQualifier.ReplaceAllString(statement, ""), prefix) {
 			return
 		}
 		hook(func(statement string) {
