@@ -62,7 +62,7 @@ type database interface {
 	// checkMark returns ErrTxDone if the transaction that was marked has ended. If it has to change
 	// settings so that the guard reaches the same tables as at the mark, it returns a function that
 	// changes them back until the transaction ends. Otherwise that function is nil.
-	checkMark(ctx context.Context, tx Conn, m mark) (changeBack func() error, err error)
+	checkMark(ctx context.Context, tx Conn, m mark) (restoreFunctionSettings func() error, err error)
 	// checkActive returns ErrTxDone if the database has ended tx, and is in autocommit mode.
 	checkActive(ctx context.Context, tx Conn) error
 	// readsLatest reports whether each statement of tx is known to see all commits before it.

@@ -13,7 +13,8 @@ import (
 type Driver[Tx any] interface {
 	// Conn runs statements outside any transaction.
 	Conn
-	// Begin starts a transaction.
+	// Begin starts a transaction. On PostgreSQL, it should not use SET LOCAL for a setting that
+	// write functions change too. The guard would restore that value for the whole session.
 	Begin(ctx context.Context, options sql.TxOptions) (Tx, error)
 	// Adapt returns the adapter of a transaction that Begin has returned.
 	Adapt(tx Tx) Transaction
@@ -60,7 +61,15 @@ type sqlDriver struct {
 }
 
 func (d sqlDriver) Begin(ctx context.Context, options sql.TxOptions) (*sql.Tx, error) {
-	return d.db.BeginTx(ctx, &options)
+	tx, err := d.db.BeginTx(ctx, &options)
+	if err != nil {
+		return nil, err
+	}
+	if err := d.tables.useDatabase(ctx, tx); err != nil {
+		_ = tx.Rollback()
+		return nil, err
+	}
+	return tx, nil
 }
 
 func (d sqlDriver) Adapt(tx *sql.Tx) Transaction { return sqlTransaction{sqlConn{tx, d.tables}, tx} }
@@ -70,10 +79,16 @@ type sqlTransaction struct {
 	tx *sql.Tx
 }
 
-func (t sqlTransaction) Commit(context.Context) error { return t.tx.Commit() }
+func (t sqlTransaction) Commit(ctx context.Context) error {
+	_ = t.tables.useDatabase(ctx, t.tx) // if this does not undo a USE, a later Begin does
+	return t.tx.Commit()
+}
 
 // If the rollback fails, the connection is lost and the database rolls back anyway.
-func (t sqlTransaction) Rollback(context.Context) { _ = t.tx.Rollback() }
+func (t sqlTransaction) Rollback(ctx context.Context) {
+	_ = t.tables.useDatabase(ctx, t.tx)
+	_ = t.tx.Rollback()
+}
 
 // sqlQuerier is a *sql.DB or *sql.Tx.
 type sqlQuerier interface {

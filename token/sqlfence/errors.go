@@ -45,7 +45,7 @@ func decodeToken(source, resource string, column any) (token.Token, error) {
 // missingTable matches the messages of SQLite, MySQL and PostgreSQL. It checks the name, because an
 // error code would also match the application's tables.
 var missingTable = regexp.MustCompile(
-	`no such table: main\.palisade_|palisade_\w+' doesn't exist|relation "palisade_\w+" does not exist`)
+	`no such table: (main\.)?palisade_|palisade_\w+' doesn't exist|relation "palisade_\w+" does not exist`)
 
 // withMigrateHint adds the remedy to an error about a missing sqlfence table.
 func withMigrateHint(err error) error {

@@ -87,6 +87,7 @@ type Guard[Tx any] struct {
 // It does not contact the database. Invalid arguments return [token.ErrInvalid].
 //
 // On MySQL, the guard always uses the tables of the database that is current at its first call.
+// A write fails if its connection is in another database.
 func New(db *sql.DB, d Dialect, c Config) (*Guard[*sql.Tx], error) {
 	var driver Driver[*sql.Tx]
 	if db != nil {
@@ -148,9 +149,9 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // then unchanged too, with one exception. If the previous holder has used DoConcurrent, or keeps
 // causing conflicts, Do may first commit the raise alone, as [Guard.Accept] does.
 //
-// Do runs up to two statements more than [Fence]. An idempotency key adds two for each lock key, or
-// three on MySQL. On PostgreSQL, three more follow if fn hides the guard's tables with another
-// search path.
+// Do runs up to two statements more than [Fence], or four on MySQL. An idempotency key adds two for
+// each lock key, or three on MySQL. On PostgreSQL, three more follow if fn hides the guard's tables
+// with another search path.
 func (g *Guard[Tx]) Do(ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) error) error {
 	_, err := g.DoWithReceipt(ctx, lease, withEmptyValue(fn))
 	return err
@@ -382,10 +383,10 @@ func (g *Guard[Tx]) write(
 const MaxValueBytes = 64 << 10
 
 // applyOnce calls fn and records its receipt, unless there is one already. In both cases it then
-// calls finish, which can use the guard's tables whatever fn has changed in the connection.
+// calls afterWrite, which can use the guard's tables whatever fn has changed in the connection.
 func (g *Guard[Tx]) applyOnce(
 	ctx context.Context, native Tx, writes []token.Write, fn func(context.Context, Tx) ([]byte, error),
-	finish func() error,
+	afterWrite func() error,
 ) (token.Receipt, error) {
 	tx := g.driver.Adapt(native)
 	mark, err := g.database.mark(ctx, tx)
@@ -399,7 +400,7 @@ func (g *Guard[Tx]) applyOnce(
 			return token.Receipt{}, err
 		}
 		if found {
-			return receipt, finish()
+			return receipt, afterWrite()
 		}
 	}
 	value, err := fn(ctx, native)
@@ -412,7 +413,7 @@ func (g *Guard[Tx]) applyOnce(
 	}
 	// If fn ended the transaction, or ignored an error that ended it, the locks are gone, and a
 	// newer holder may have written. We must not record a receipt and report success.
-	changeBack, err := g.database.checkMark(ctx, tx, mark)
+	restoreFunctionSettings, err := g.database.checkMark(ctx, tx, mark)
 	err = wrapTxDone(err)
 	if errors.Is(err, ErrTxDone) && ctx.Err() == nil {
 		return token.Receipt{}, fmt.Errorf("%w; the write function must not commit, roll back or ignore an error, "+
@@ -433,11 +434,11 @@ func (g *Guard[Tx]) applyOnce(
 			return token.Receipt{}, fmt.Errorf("sqlfence: save receipt: %w", errTablesHidden)
 		}
 	}
-	if err := finish(); err != nil {
+	if err := afterWrite(); err != nil {
 		return token.Receipt{}, err
 	}
-	if changeBack != nil {
-		if err := changeBack(); err != nil {
+	if restoreFunctionSettings != nil {
+		if err := restoreFunctionSettings(); err != nil {
 			return token.Receipt{}, fmt.Errorf("sqlfence: restore the write function's settings: %w", wrapTxDone(err))
 		}
 	}

@@ -46,9 +46,13 @@ const (
 to_regclass('palisade_operation'), to_regclass('palisade_registration')]::oid[]::text`
 
 	// These read and change the settings that decide which table a name refers to.
-	postgresSettings      = `current_setting('search_path'), current_setting('role')`
-	postgresSetLocal      = `SELECT set_config('search_path', $1, true), set_config('role', $2, true)`
-	postgresSetForSession = `SELECT set_config('search_path', $1, false), set_config('role', $2, false)`
+	postgresSettings = `current_setting('search_path'), current_setting('role')`
+	postgresSetLocal = `SELECT set_config('search_path', $1, true), set_config('role', $2, true)`
+	// postgresSetForSession skips a setting that has the value already, because that value may be
+	// local to the transaction.
+	postgresSetForSession = `SELECT
+CASE WHEN current_setting('search_path') <> $1 THEN set_config('search_path', $1, false) END,
+CASE WHEN current_setting('role') <> $2 THEN set_config('role', $2, false) END`
 
 	// postgresMark also stores the idle timeout in palisade.idle_timeout. If the write function
 	// then calls Fence for a second lease, that call does not replace Config.IdleTimeout by the

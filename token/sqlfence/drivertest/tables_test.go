@@ -105,6 +105,30 @@ func TestDo_FunctionChangesRole(t *testing.T) {
 	}
 }
 
+// A Driver can give each transaction a role of its own. This test does so with a trigger, which
+// runs when the guard raises the fence.
+func TestDo_LocalRoleDoesNotStayInSession(t *testing.T) {
+	f := newFixture(t, postgresAt(sql.LevelDefault), sqlfence.Config{})
+	f.db.SetMaxOpenConns(1)
+	tenant := newFixture(t, f.target, sqlfence.Config{})
+	schema := tenant.queryString(t, `SELECT current_schema()`)
+	role := schema
+	tenant.exec(t, `CREATE ROLE `+role+` SUPERUSER`)
+	t.Cleanup(func() { tenant.exec(t, `DROP ROLE `+role) })
+	f.exec(t, `CREATE FUNCTION set_role() RETURNS trigger LANGUAGE plpgsql
+		AS 'BEGIN SET LOCAL ROLE `+role+`; RETURN NULL; END'`)
+	f.exec(t, `CREATE TRIGGER set_role AFTER INSERT ON palisade_fence EXECUTE FUNCTION set_role()`)
+
+	_, err := f.guard.DoWithReceipt(t.Context(), repeatedWrite, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+		var current string
+		require.NoError(t, tx.QueryRowContext(ctx, `SELECT current_user`).Scan(&current))
+		require.Equal(t, role, current)
+		return script(`SET LOCAL search_path = `+schema)(ctx, tx)
+	})
+	require.NoError(t, err)
+	require.Equal(t, "none", f.queryString(t, `SHOW role`))
+}
+
 func TestDo_PgxFunctionChangesSearchPath(t *testing.T) {
 	config, err := pgxpool.ParseConfig("pool_max_conns=1")
 	require.NoError(t, err)
@@ -134,14 +158,34 @@ func TestDo_FunctionChangesDatabase(t *testing.T) {
 	tgt := target{"MySQL", sqlfence.MySQL, sql.LevelDefault, openMySQL(nil)}
 	onOneConnection(t, tgt, func(t *testing.T, f fixture, write writeFunc) {
 		tenant := newFixture(t, tgt, sqlfence.Config{})
-		f.requireAppliedOnce(t, write, `USE `+tenant.queryString(t, `SELECT database()`))
+		own := f.queryString(t, `SELECT database()`)
+		useTenant := `USE ` + tenant.queryString(t, `SELECT database()`)
+		_, err := write(t.Context(), repeatedWrite, script(useTenant, `SELECT missing`))
+		require.Error(t, err)
+		require.Equal(t, own, f.queryString(t, `SELECT database()`), "after a rollback")
 
-		// The connection is still in the tenant's database.
-		require.ErrorIs(t, f.guard.Accept(t.Context(), document(4)), token.ErrStale)
+		f.requireAppliedOnce(t, write, useTenant)
+		require.Equal(t, own, f.queryString(t, `SELECT database()`), "after a commit")
+		require.Zero(t, tenant.dbState(t))
+	})
+}
+
+// The caller may mean the tenant's fence, which is higher than the one that the guard would check.
+func TestDo_ConnectionIsInAnotherDatabase(t *testing.T) {
+	tgt := target{"MySQL", sqlfence.MySQL, sql.LevelDefault, openMySQL(nil)}
+	onOneConnection(t, tgt, func(t *testing.T, f fixture, write writeFunc) {
+		tenant := newFixture(t, tgt, sqlfence.Config{})
+		tenant.accept(t, "document", 9)
+		f.accept(t, "document", 1)
+		f.exec(t, `USE `+tenant.queryString(t, `SELECT database()`))
 		highest, err := f.guard.Highest(t.Context(), "document")
 		require.NoError(t, err)
-		require.EqualValues(t, 5, highest)
-		require.Zero(t, tenant.dbState(t))
+		require.EqualValues(t, 1, highest)
+
+		_, err = write(t.Context(), repeatedWrite, script(incrementWrites))
+		require.ErrorContains(t, err, "select the database in the data source name")
+		f.requireAppliedOnce(t, write)
+		require.Zero(t, tenant.dbState(t).writes)
 	})
 }
 
