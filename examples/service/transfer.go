@@ -7,10 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"os"
 	"regexp"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -26,8 +28,15 @@ var (
 // With a short TTL, a process that pauses is more likely to lose its leases and then write. That is
 // safe, because the guard rejects the write if a later holder has written, and the caller retries.
 //
-// A TTL must be at least four election timeouts. Raise it if you raise PALISADE_ELECTION_TIMEOUT.
-const transferTTL = 4 * time.Second
+// A TTL must be at least four election timeouts, so it rises with PALISADE_ELECTION_TIMEOUT.
+var transferTTL = 4 * max(member.DefaultElectionTimeout, configuredElectionTimeout())
+
+// configuredElectionTimeout returns zero if the variable is unset. OpenOrConnect reports an invalid
+// value.
+func configuredElectionTimeout() time.Duration {
+	timeout, _ := time.ParseDuration(os.Getenv("PALISADE_ELECTION_TIMEOUT"))
+	return timeout
+}
 
 var validName = regexp.MustCompile(`^[\w-]{1,64}$`)
 

@@ -29,10 +29,10 @@ func TestTransfers_KillsAndPauses(t *testing.T) {
 	const (
 		callers  = 8
 		maxCents = 5000 // high enough that some transfers are declined
-		ttl      = transferTTL
-		// A caller retries elsewhere while its first attempt is still in the paused process.
-		attemptTimeout = ttl / 4
 	)
+	ttl := transferTTL
+	// A caller retries elsewhere while its first attempt is still in the paused process.
+	attemptTimeout := ttl / 4
 	seed := testutil.Seed(t)
 	db := newDatabase(t)
 	members, client := newCluster(t, db.dsn(), ttl)
