@@ -79,9 +79,10 @@ func (m *Machine) reportAcquire(c Acquire, free bool) {
 	}
 }
 
-// reportUse passes the keys of r to the function of OnAcquire if reportAcquire has left them out.
-// A lease is known to be used when it is confirmed or released, because a withdrawal is a Cancel.
-func (m *Machine) reportUse(r *request) {
+// reportTentativeAcquire passes the keys of r to the function of OnAcquire if reportAcquire has
+// left them out. It is called when the lease is confirmed or released. Either shows that the caller
+// has received the lease, because a withdrawal is a Cancel.
+func (m *Machine) reportTentativeAcquire(r *request) {
 	if m.onAcquire == nil || !r.ext().Tentative {
 		return
 	}
@@ -93,7 +94,7 @@ func (m *Machine) reportUse(r *request) {
 
 func (m *Machine) confirmUse(s *session, c ConfirmUse) {
 	if r, ok := s.requests.get(c.Seq); ok && r.ext().Tentative {
-		m.reportUse(r)
+		m.reportTentativeAcquire(r)
 		r.mutableExt().Tentative = false
 		m.changed(r)
 	}
@@ -335,7 +336,7 @@ func (m *Machine) release(s *session, c Release) {
 	if !ok || r.phase != held {
 		return
 	}
-	m.reportUse(r)
+	m.reportTentativeAcquire(r)
 	reason := EndReleased
 	if c.Abandoned {
 		reason = EndAbandoned
