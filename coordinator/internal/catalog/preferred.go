@@ -30,7 +30,7 @@ import (
 //  3. One crashes before the other has been replaced again, and the quorum is lost.
 //
 // So a preferred spare replaces a working member only after stableUptime, and is not chosen before
-// a spare that has run for much longer.
+// a spare whose Report.Uptime is higher.
 
 // isPreferred reports whether m seems to be among the first Size pods of a StatefulSet: its storage
 // is persistent, and its name ends with a hyphen and a number below Size.

@@ -112,9 +112,8 @@ func (r Round) checkSeeds(previous string) error {
 	own := count(addresses, func(address string) bool { return r.leadsToAsker(address) || address == previous })
 	hasFailed := func(address string) bool { return r.Errors[address] != nil }
 	if own == 0 && slices.ContainsFunc(addresses, hasFailed) {
-		return fmt.Errorf("the seeds do not lead to this process: if it cannot reach its own address, "+
-			"check the port, that Listen and Advertise are not loopback addresses, "+
-			"and behind NAT set Advertise to that IP address and port, and Listen to the local port; otherwise, %s", unlistedAdvice)
+		return fmt.Errorf("the seeds do not lead to this process: check the host and port of Listen, "+
+			"and behind NAT set Advertise to the published address; see %q in docs/runbooks.md", "A rollout stalls")
 	}
 	if own == 0 {
 		return fmt.Errorf("the seeds do not lead to this process: %s", unlistedAdvice)

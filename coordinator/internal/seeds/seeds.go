@@ -27,8 +27,8 @@ import (
 )
 
 const (
-	// Timeout limits one question, including the dial. Starved processes get longer, unless
-	// Client.Strict is set; see netstream.Endpoint.Extend.
+	// Timeout limits one question, including the dial. Starved processes get longer, up to
+	// Client.MaxTimeout; see netstream.Endpoint.Extend.
 	Timeout = 10 * time.Second
 	// MaxPromise limits Question.PromiseFor.
 	MaxPromise = catalog.PromiseElections * protocol.MaxElectionTimeout
@@ -49,6 +49,14 @@ const (
 	maxQuestionBytes = 3 << 10
 	maxAnswerBytes   = 2 * statemachine.MaxCatalogBytes
 )
+
+// MemberTimeout returns the Client.MaxTimeout of a process whose cluster has the given MaxTTL, and
+// may have leases. It is a small part of a new cluster's wait, but suffices for the scheduling
+// delays at which such leases survive.
+func MemberTimeout(maxTTL time.Duration) time.Duration {
+	const divisor = 6 // gives Timeout for the default MaxTTL
+	return max(Timeout, maxTTL/divisor)
+}
 
 // A Question asks a process for its catalog.Answer.
 type Question struct {
@@ -127,8 +135,8 @@ type Client struct {
 	Seeds []string
 	// Timeout replaces the package's Timeout unless it is zero.
 	Timeout time.Duration
-	// Strict keeps a scheduling delay from extending a question beyond the package's Timeout.
-	Strict bool
+	// MaxTimeout, unless it is zero, is how far a scheduling delay can extend a question.
+	MaxTimeout time.Duration
 
 	// The remaining fields are nil in a process that is not a node.
 
@@ -233,7 +241,7 @@ func (c Client) askAll(ctx context.Context, round catalog.Round, q Question) cat
 	}
 	if len(round.Errors) > 0 {
 		// Behind NAT, a process may be unable to dial its own address.
-		for _, address := range c.ownAddresses(ctx, local.Report.Address) {
+		for _, address := range c.ownAddresses(ctx, local) {
 			if errors.Is(round.Errors[address], netstream.ErrUnreachable) {
 				delete(round.Errors, address)
 				local.At = address
@@ -254,10 +262,17 @@ func (c Client) askAll(ctx context.Context, round catalog.Round, q Question) cat
 //  1. All processes advertise the name of their service.
 //  2. The members are cut off, and new processes take each silent address for their own.
 //  3. Their rounds are complete, although the members still grant locks.
-func (c Client) ownAddresses(ctx context.Context, advertised string) []string {
+//
+// Even one address can be that of the node's predecessor, if the name is out of date. A single
+// hidden process has no quorum unless Size is 1, so in that case the name is not resolved.
+func (c Client) ownAddresses(ctx context.Context, local catalog.Answer) []string {
+	advertised := local.Report.Address
 	name, port, err := net.SplitHostPort(advertised)
 	if err != nil {
 		return nil // the process is not a node, or has yet to learn its address
+	}
+	if local.Config.Size == 1 {
+		return []string{advertised}
 	}
 	ctx, cancel := context.WithTimeout(ctx, ownLookupTimeout)
 	defer cancel()
@@ -271,8 +286,8 @@ func (c Client) ownAddresses(ctx context.Context, advertised string) []string {
 // Ask sends q to one address.
 func (c Client) Ask(ctx context.Context, address string, q Question) (catalog.Answer, error) {
 	timeout := c.Endpoint.Extend(cmp.Or(c.Timeout, Timeout))
-	if c.Strict {
-		timeout = min(timeout, Timeout)
+	if c.MaxTimeout > 0 {
+		timeout = min(timeout, c.MaxTimeout)
 	}
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -278,8 +278,8 @@ type series struct {
 
 // makeRound makes the next round of s, and acts on it.
 //
-// While the node's cluster may have leases, a scheduling delay does not extend the round's questions
-// beyond seeds.Timeout. Otherwise:
+// While the node's cluster may have leases, a scheduling delay does not extend the round's
+// questions beyond seeds.MemberTimeout. Otherwise:
 //
 //  1. A Service switches to new processes, which bootstrap a cluster and begin its wait. It also
 //     lists a dead address.
@@ -287,8 +287,9 @@ type series struct {
 //  3. Only its next round says that it may yield. By then the wait has ended, and both clusters
 //     grant the same keys.
 //
-// That history also holds for a member that loses its quorum for a moment as a round begins. Any
-// other process needs the longer timeout, or it could not join or recover a starved cluster.
+// A lease can outlast the loss of the quorum by MaxTTL, and is renewed if the quorum returns during
+// the round. So the limit still applies for that long. After that, and in a process without a
+// cluster, the questions are extended. Starved processes could not join or recover otherwise.
 func (g *Gate) makeRound(s *series) catalog.Round {
 	client := g.SeedsClient()
 	if s.began.IsZero() {
@@ -303,7 +304,9 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 		q.Cluster = c.ID
 		q.MayYield = s.decider.MayYield()
 	}
-	client.Strict = c != nil && time.Since(s.hadQuorum) < c.MaxTTL
+	if c != nil && time.Since(s.hadQuorum) < c.MaxTTL {
+		client.MaxTimeout = seeds.MemberTimeout(c.MaxTTL)
+	}
 	round := client.Round(g.ctx, q)
 	self := g.describe()
 	decision := s.decider.Decide(round, self)

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -52,17 +51,19 @@ func TestGate_RoundIsNotExtendedWhileLeasesMayExist(t *testing.T) {
 		cl.seeds = []string{silent}
 		cl.network.Isolate(silent)
 		cl.schedulingDelay = 2 * time.Second
+		cl.changeCatalog(func(c *catalog.Catalog) { c.MaxTTL = 2 * time.Minute })
+		const limit = 20 * time.Second
 		one := cl.start(1)
 		var s series
 		roundTime := func() time.Duration {
 			round := one.makeRound(&s)
 			return round.Ended.Sub(round.Began)
 		}
-		require.Equal(t, seeds.Timeout, roundTime(), "the quorum may have been lost a moment ago")
+		require.Equal(t, limit, roundTime(), "the quorum may have been lost a moment ago")
 		time.Sleep(cl.catalog.MaxTTL)
-		require.Greater(t, roundTime(), seeds.Timeout, "all leases have ended")
+		require.Greater(t, roundTime(), limit, "all leases have ended")
 		cl.start(2)
-		require.Equal(t, seeds.Timeout, roundTime(), "the quorum is back")
+		require.Equal(t, limit, roundTime(), "the quorum is back")
 	})
 }
 

@@ -179,6 +179,14 @@ func TestAddresses_Mistakes(t *testing.T) {
 			change:    func(cfg *Config) { cfg.Advertise = "all:1" },
 			want:      "no answer from 10.0.0.1:1", // it could be that of another process
 		},
+		"NAT, and a sole member advertises a name": {
+			noHairpin: true,
+			change: func(cfg *Config) {
+				cfg.Bootstrap.Size = 1
+				cfg.Seeds = []string{cfg.Advertise}
+			},
+			want: "no answer from 10.0.0.1:1", // it could be that of its predecessor
+		},
 		"same Advertise": {
 			change: func(cfg *Config) { cfg.Advertise = address(1) },
 			want:   "3 processes advertise only node-1:1: set Advertise",

@@ -192,9 +192,8 @@ func (cs *catalogStore) logChanges(old, s datadir.State) {
 func (cs *catalogStore) step(ctx context.Context) (retry bool) { return cs.update(ctx) != nil }
 
 // incompleteAdvice covers the ordinary reasons why an address is silent in a first deployment.
-const incompleteAdvice = "start each process; if it runs, check any firewall, " +
-	"and that its Listen has the right port (behind NAT, the local one) and does not resolve to a loopback address; " +
-	"if only some addresses of its name work (IPv4, but not IPv6), put those in Seeds"
+const incompleteAdvice = "start each process; if it runs, check any firewall, and that its Listen has the right port and no loopback address; " +
+	"if only some addresses of a name work, put those in Seeds"
 
 // memberErr explains why the node is neither a member nor a spare, or returns nil.
 func (cs *catalogStore) memberErr(s datadir.State) error {

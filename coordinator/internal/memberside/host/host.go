@@ -59,7 +59,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -480,9 +479,7 @@ func directoryError(dir string, err error) error {
 			return err
 		}
 		if errors.Is(err, e.cause) {
-			// The text of the cause would repeat that of the class. %.0w wraps err and prints nothing.
-			detail := strings.Replace(err.Error(), e.cause.Error()+": ", "", 1)
-			return fmt.Errorf("%w: %s: %s%.0w", e.class, dir, detail, err)
+			return fmt.Errorf("%w: %s: %w", e.class, dir, err)
 		}
 	}
 	if osutil.IsDiskFull(err) && !errors.Is(err, protocol.ErrDiskSpace) {

@@ -256,11 +256,6 @@ func TestDirectoryError_Classifies(t *testing.T) {
 	}
 }
 
-func TestDirectoryError_NamesClassOnce(t *testing.T) {
-	err := directoryError("dir", fmt.Errorf("group 7: %w: bad checksum", raftdir.ErrCorrupt))
-	require.EqualError(t, err, "data directory corrupt: dir: group 7: bad checksum")
-}
-
 // Routers send nothing during the wait, but members must not rely on that.
 func TestPropose_FailsDuringRecoveryWait(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {

@@ -223,9 +223,8 @@ func (a *administrator) waited(c *catalog.Catalog) time.Duration {
 		waited += a.raft.sinceBootstrap() - last.seen
 	}
 	// A process announces the yield as it asks, but yields only when its slowest question has been
-	// answered. That takes at most seeds.Timeout, even if the process is starved; see
-	// gossip.Gate.makeRound.
-	sinceYield := a.gate.SinceYieldHeard() - seeds.Timeout
+	// answered. That time has a limit even if the process is starved; see gossip.Gate.makeRound.
+	sinceYield := a.gate.SinceYieldHeard() - seeds.MemberTimeout(c.MaxTTL)
 	return max(0, min(waited, sinceYield))
 }
 

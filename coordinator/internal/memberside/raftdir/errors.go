@@ -19,7 +19,7 @@ var (
 	// ErrLocked means that another process has the directory open.
 	ErrLocked = errors.New("raftdir: directory locked")
 	// ErrCorrupt means that a file is damaged or missing, or belongs to another node or cluster.
-	ErrCorrupt = errors.New("raftdir: directory corrupt")
+	ErrCorrupt = errors.New("raftdir: damaged or missing file")
 )
 
 // startErrors maps Dragonboat's startup errors by their text, because it does not

@@ -609,9 +609,9 @@ func longLeases(cfg *member.Config) {
 	cfg.MaxTTL = member.DefaultMaxTTL
 }
 
-// The Service switches to new pods, and then also lists a dead address. The old members are starved,
-// and learn of the switch only when their DNS cache expires. A round waits for the dead address,
-// and only the next round tells the new cluster to keep waiting.
+// The Service switches to new pods, and then also lists a dead address. The old members are
+// starved, and learn of the switch only when their DNS cache expires. A round waits for the dead
+// address, and only the next round tells the new cluster to keep waiting.
 func TestRecovery_StarvedMembersDelayNewCluster(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
