@@ -3,6 +3,8 @@ package sqlfence
 import (
 	"context"
 	"database/sql"
+	"errors"
+	"fmt"
 )
 
 // A Driver adapts a connection pool whose transactions have the type Tx. Only adapters such as
@@ -79,14 +81,21 @@ type sqlTransaction struct {
 	tx *sql.Tx
 }
 
+// errCommitNotSent is the error of a Commit that has certainly committed nothing.
+var errCommitNotSent = errors.New("not sent")
+
 func (t sqlTransaction) Commit(ctx context.Context) error {
-	_ = t.tables.useDatabase(ctx, t.tx) // if this does not undo a USE, a later Begin does
+	// The write function may use another database. If it has ended the transaction, Commit says so.
+	err := t.tables.useDatabase(ctx, t.tx)
+	if err != nil && !errors.Is(err, errOtherDatabase) && !errors.Is(err, sql.ErrTxDone) {
+		return fmt.Errorf("%w: %w", errCommitNotSent, err)
+	}
 	return t.tx.Commit()
 }
 
 // If the rollback fails, the connection is lost and the database rolls back anyway.
 func (t sqlTransaction) Rollback(ctx context.Context) {
-	_ = t.tables.useDatabase(ctx, t.tx)
+	_ = t.tables.useDatabase(ctx, t.tx) // if this does not undo a USE, a later Begin does
 	_ = t.tx.Rollback()
 }
 

@@ -28,6 +28,8 @@ import (
 var errTablesHidden = errors.New("the write function has hidden one of the guard's tables; " +
 	"it must not change the session authorization, or create or change a table whose name begins with palisade_")
 
+var errOtherDatabase = errors.New("the connection was in another database")
+
 // tableReference matches the start of each reference to one of the guard's tables.
 var tableReference = regexp.MustCompile(`\b(FROM|INTO|UPDATE) palisade_`)
 
@@ -86,8 +88,8 @@ func (q *qualifier) readDatabase(ctx context.Context, conn sqlQuerier) (string, 
 	return quoted, nil
 }
 
-// useDatabase returns a MySQL connection to the database of q, and reports an error if it was in
-// another. A transaction must not begin there:
+// useDatabase returns a MySQL connection to the database of q. If it was in another, the error
+// wraps errOtherDatabase. A transaction must not begin there:
 //
 //  1. A pool selects each request's database with USE, and each database has its own fences.
 //  2. Two processes make their first calls in different databases, and so keep different ones.
@@ -107,6 +109,6 @@ func (q *qualifier) useDatabase(ctx context.Context, tx *sql.Tx) error {
 	if _, err := tx.ExecContext(ctx, `USE `+own); err != nil {
 		return err
 	}
-	return fmt.Errorf("the connection was in the database %s, but the guard's tables are in %s; "+
-		"select the database in the data source name, and create a guard for each", current, own)
+	return fmt.Errorf("%w, %s, but the guard's tables are in %s; "+
+		"select the database in the data source name, and create a guard for each", errOtherDatabase, current, own)
 }

@@ -42,7 +42,7 @@ func (g *Guard[Tx]) transaction(ctx context.Context, level sql.IsolationLevel, w
 	switch {
 	case err == nil:
 		return nil
-	case g.database.notCommitted(err):
+	case g.database.notCommitted(err), errors.Is(err, errCommitNotSent):
 		return fmt.Errorf("sqlfence: commit: %w", err)
 	case errors.Is(err, sql.ErrTxDone) && ctx.Err() != nil:
 		// The context ended after the check above, and database/sql rolled back.
