@@ -15,9 +15,8 @@ import (
 func (c *slowCluster) beginCatchUp() {
 	c.slow.stop()
 	c.fill(1, mebibyte)
-	c.limit(8 * megabit)
-	require.NoError(c.t, c.slow.start())
-	for before := c.sent(); c.sent() < before+mebibyte/2; {
+	before := c.restartSlow(8 * megabit)
+	for c.sent() < before+mebibyte/2 {
 		time.Sleep(time.Millisecond)
 	}
 }

@@ -144,9 +144,24 @@ func (c *slowCluster) needSnapshot(bytes, bytesPerSecond int) {
 			c.leader.send(group)
 		}
 	}
+	c.restartSlow(bytesPerSecond)
+}
+
+// restartSlow starts the stopped slow node with the given bandwidth, or without a limit for 0. It
+// returns the number of bytes that the leader had sent to it before.
+//
+// It first lets time pass, so that the node really misses the writes. Otherwise:
+//
+//  1. The node stops, and the leader begins to dial it again.
+//  2. The test writes, which takes no virtual time. The messages wait for that dial.
+//  3. The node starts before the dialing goroutine has run. The dial succeeds, and the node
+//     receives all those messages on Raft's stream, instead of catching up.
+func (c *slowCluster) restartSlow(bytesPerSecond int) (sentBefore int) {
 	time.Sleep(election)
 	c.limit(bytesPerSecond)
+	sentBefore = c.sent()
 	require.NoError(c.t, c.slow.start())
+	return sentBefore
 }
 
 // catchUp calls step every interval until the slow node has applied all that the leader had before
@@ -496,9 +511,7 @@ func TestCatchUp_SlowLink(t *testing.T) {
 			time.Sleep(election) // the leader receives all acknowledgments
 			c.slow.stop()
 			c.fill(1, overdue)
-			c.limit(bytesPerSecond)
-			before := c.sent()
-			require.NoError(t, c.slow.start())
+			before := c.restartSlow(bytesPerSecond)
 			requireOneCopy(t, c, overdue, before)
 		})
 	}
@@ -513,9 +526,7 @@ func TestCatchUp_SlowLink(t *testing.T) {
 		c.slow.stop()
 		c.dropFromSlow.Store(false)
 		c.fill(1, overdue)
-		c.limit(8 * megabit)
-		before := c.sent()
-		require.NoError(t, c.slow.start())
+		before := c.restartSlow(8 * megabit)
 		requireOneCopy(t, c, overdue, before+catchUpBytes)
 	})
 
@@ -527,8 +538,7 @@ func TestCatchUp_SlowLink(t *testing.T) {
 			for group := range c.eachGroup {
 				c.grow(group, bytes>>10)
 			}
-			c.limit(megabit)
-			require.NoError(t, c.slow.start())
+			c.restartSlow(megabit)
 			c.catchUp(election, func() {})
 			require.Zero(t, c.campaigns.Load())
 		})
@@ -564,7 +574,7 @@ func TestCatchUp_ClosesIdleStream(t *testing.T) {
 		}
 		c.slow.stop()
 		c.fill(1, mebibyte/4)
-		require.NoError(t, c.slow.start())
+		c.restartSlow(0)
 		eventually(t, "a catch-up stream", func() bool { return count() == 1 })
 		c.catchUp(election/10, func() {})
 		time.Sleep(3 * election)
@@ -588,7 +598,7 @@ func TestCatchUp_LostMessage(t *testing.T) {
 		s.slow.stop()
 		s.fill(1, mebibyte/4)
 		lose.Store(true)
-		require.NoError(t, s.slow.start())
+		s.restartSlow(0)
 		took := s.catchUp(election/10, func() {})
 		require.Greater(t, took, election, "the message was not lost")
 	})
