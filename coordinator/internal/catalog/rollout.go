@@ -112,8 +112,9 @@ func (r Round) checkSeeds(previous string) error {
 	own := count(addresses, func(address string) bool { return r.leadsToAsker(address) || address == previous })
 	hasFailed := func(address string) bool { return r.Errors[address] != nil }
 	if own == 0 && slices.ContainsFunc(addresses, hasFailed) {
+		// That address may be the asker's own. Or a peer is down, and the seeds omit the asker.
 		return fmt.Errorf("the seeds do not lead to this process: check the host and port of Listen, "+
-			"and behind NAT set Advertise to the published address; see %q in docs/runbooks.md", "A rollout stalls")
+			"and behind NAT set Advertise to the published address; %s", unlistedAdvice)
 	}
 	if own == 0 {
 		return fmt.Errorf("the seeds do not lead to this process: %s", unlistedAdvice)
