@@ -20,9 +20,9 @@ import (
 //
 // The rule against this is that an election timeout lasts at least delaysPerCommit scheduling
 // delays. It applies to the timeouts after which a leader is replaced, or a request is repeated or
-// given up. It never applies to a time on which safety depends: the deadline of a lease, or the
-// rounds for which a second cluster waits (see gossip.Gate.makeRound). Nor does it raise the bound
-// on the duration of Close.
+// given up. Safety does not depend on it: it never applies to the deadline of a lease, and the
+// rounds for which a second cluster waits have an upper limit (see gossip.Gate.makeRound). Nor does
+// it raise the bound on the duration of Close.
 
 const (
 	// delaysPerCommit covers a commit on a follower, which takes four messages and a sync.

@@ -51,8 +51,7 @@ const (
 )
 
 // MemberTimeout returns the Client.MaxTimeout of a process whose cluster has the given MaxTTL, and
-// may have leases. It is a small part of a new cluster's wait, but suffices for the scheduling
-// delays at which such leases survive.
+// may have leases. It is a small part of a new cluster's wait; see gossip.Gate.makeRound.
 func MemberTimeout(maxTTL time.Duration) time.Duration {
 	const divisor = 6 // gives Timeout for the default MaxTTL
 	return max(Timeout, maxTTL/divisor)
@@ -70,7 +69,8 @@ type Question struct {
 	Cluster catalog.ClusterID `cbor:"3,keyasint,omitzero"`
 	// Order is set only by an operator.
 	Order *catalog.Order `cbor:"4,keyasint,omitzero"`
-	// MayYield is the sender's catalog.Decider.MayYield. It is set only with Cluster.
+	// MayYield is the sender's catalog.Decider.MayYield, or true if the sender is too starved to
+	// know. It is set only with Cluster.
 	MayYield bool `cbor:"5,keyasint,omitzero"`
 }
 
@@ -263,8 +263,9 @@ func (c Client) askAll(ctx context.Context, round catalog.Round, q Question) cat
 //  2. The members are cut off, and new processes take each silent address for their own.
 //  3. Their rounds are complete, although the members still grant locks.
 //
-// Even one address can be that of the node's predecessor, if the name is out of date. A single
-// hidden process has no quorum unless Size is 1, so in that case the name is not resolved.
+// Even one address can be wrong. Suppose that A is cut off, and B replaces it under the same name.
+// DNS still returns A's address, so B takes that for its own, and bootstraps a cluster. If Size is
+// 1, A still has a quorum, and both grant locks. So the name is not resolved if Size is 1.
 func (c Client) ownAddresses(ctx context.Context, local catalog.Answer) []string {
 	advertised := local.Report.Address
 	name, port, err := net.SplitHostPort(advertised)

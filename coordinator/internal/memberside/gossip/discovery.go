@@ -287,6 +287,10 @@ type series struct {
 //  3. Only its next round says that it may yield. By then the wait has ended, and both clusters
 //     grant the same keys.
 //
+// With the limit, a starved member may give up before it has read any answer, and so never find the
+// new cluster. Its questions still arrive. So they always say that it may yield if the limit is
+// shorter than the time that they may need. That affects only another cluster that is in its wait.
+//
 // A lease can outlast the loss of the quorum by MaxTTL, and is renewed if the quorum returns during
 // the round. So the limit still applies for that long. After that, and in a process without a
 // cluster, the questions are extended. Starved processes could not join or recover otherwise.
@@ -302,7 +306,8 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 	if c.HasQuorum(g.Reports()) && q.From != "" {
 		s.hadQuorum = time.Now()
 		q.Cluster = c.ID
-		q.MayYield = s.decider.MayYield()
+		mayMissAnswers := client.Endpoint != nil && client.Endpoint.Extend(seeds.Timeout) > seeds.MemberTimeout(c.MaxTTL)
+		q.MayYield = s.decider.MayYield() || mayMissAnswers
 	}
 	if c != nil && time.Since(s.hadQuorum) < c.MaxTTL {
 		client.MaxTimeout = seeds.MemberTimeout(c.MaxTTL)

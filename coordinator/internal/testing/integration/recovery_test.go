@@ -610,49 +610,55 @@ func longLeases(cfg *member.Config) {
 }
 
 // The Service switches to new pods, and then also lists a dead address. The old members are
-// starved, and learn of the switch only when their DNS cache expires. A round waits for the dead
-// address, and only the next round tells the new cluster to keep waiting.
+// starved, and learn of the switch only when their DNS cache expires. See gossip.Gate.makeRound.
 func TestRecovery_StarvedMembersDelayNewCluster(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		const (
-			dnsCache = 30 * time.Second
-			deadHost = "dead"
-		)
-		d := newDeployment(t)
-		old := d.create(3, longLeases)
-		d.requireSettled(3, 2*member.DefaultMaxTTL)
-		held := old[0].Acquire(t, "key")
-		setSchedulingDelay(2*starvedDelay, old...)
+	for name, delay := range map[string]time.Duration{
+		"round waits for the dead address": 2 * time.Second,
+		"answers arrive too late":          8 * time.Second,
+	} {
+		runInBubble(t, name, func(t *testing.T) {
+			const (
+				dnsCache = 30 * time.Second
+				deadHost = "dead"
+			)
+			d := newDeployment(t)
+			old := d.create(3, longLeases)
+			d.requireSettled(3, 2*member.DefaultMaxTTL)
+			held := old[0].Acquire(t, "key")
+			setSchedulingDelay(delay, old...)
+			time.Sleep(member.DefaultMaxTTL) // the members measure the delay
 
-		cacheExpires := time.Now().Add(dnsCache)
-		d.Network.SetLookup(func(ctx context.Context, from, host string) ([]string, error) {
-			isOld := slices.ContainsFunc(old, func(n *harness.Node) bool { return n.Address() == from })
-			if host == serviceHost && isOld && time.Now().Before(cacheExpires) {
-				return []string{hostOf(old[0]), hostOf(old[1]), hostOf(old[2])}, nil
-			}
-			return d.lookup(ctx, from, host)
+			cacheExpires := time.Now().Add(dnsCache)
+			d.Network.SetLookup(func(ctx context.Context, from, host string) ([]string, error) {
+				isOld := slices.ContainsFunc(old, func(n *harness.Node) bool { return n.Address() == from })
+				if host == serviceHost && isOld && time.Now().Before(cacheExpires) {
+					return []string{hostOf(old[0]), hostOf(old[1]), hostOf(old[2])}, nil
+				}
+				return d.lookup(ctx, from, host)
+			})
+			d.listed.Clear()
+			next := d.create(3, longLeases)[0].Coordinator()
+			time.Sleep(dnsCache / 2) // the new pods bootstrap a cluster, and its wait begins
+			d.Network.Isolate(deadHost + ":7400")
+			d.listed.Store(deadHost, true)
+
+			ctx, cancel := context.WithTimeout(t.Context(), 3*member.DefaultMaxTTL)
+			defer cancel()
+			_, err := next.Acquire(ctx, "key")
+			require.True(t, held.Held(), "the old cluster cannot yield while an address is silent")
+			require.ErrorIs(t, err, context.DeadlineExceeded, "the key has two holders")
+
+			d.listed.Delete(deadHost)
+			setSchedulingDelay(2*starvedDelay, old...)
+			ctx, cancel = context.WithTimeout(t.Context(), 3*member.DefaultMaxTTL)
+			defer cancel()
+			_, err = next.Acquire(ctx, "key")
+			require.NoError(t, err)
+			require.False(t, held.Held())
 		})
-		d.listed.Clear()
-		next := d.create(3, longLeases)[0].Coordinator()
-		time.Sleep(dnsCache / 2) // the new pods bootstrap a cluster, and its wait begins
-		d.Network.Isolate(deadHost + ":7400")
-		d.listed.Store(deadHost, true)
-
-		ctx, cancel := context.WithTimeout(t.Context(), 3*member.DefaultMaxTTL)
-		defer cancel()
-		_, err := next.Acquire(ctx, "key")
-		require.True(t, held.Held(), "the old cluster cannot yield while an address is silent")
-		require.ErrorIs(t, err, context.DeadlineExceeded, "the key has two holders")
-
-		d.listed.Delete(deadHost)
-		ctx, cancel = context.WithTimeout(t.Context(), 3*member.DefaultMaxTTL)
-		defer cancel()
-		_, err = next.Acquire(ctx, "key")
-		require.NoError(t, err)
-		require.False(t, held.Held())
-	})
+	}
 }
 
 // A member and two spares are cut off, and a rollout replaces the other members.
