@@ -29,7 +29,8 @@ import (
 //  2. Pods 0 and 1 restart, and get their votes back.
 //  3. One crashes before the other has been replaced again, and the quorum is lost.
 //
-// So a preferred spare replaces a working member only after stableUptime, and is not chosen before
+// The same happens if those pods get their votes back because they are alone in their zones. So any
+// spare replaces a working member only after stableUptime, and a preferred one is not chosen before
 // a spare whose Report.Uptime is higher.
 
 // isPreferred reports whether m seems to be among the first Size pods of a StatefulSet: its storage

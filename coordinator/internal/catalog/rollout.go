@@ -127,7 +127,7 @@ func (r Round) checkSeeds(previous string) error {
 	}
 	if others := len(addresses) - own; others < needed {
 		return fmt.Errorf("the seeds lead to %d of %d processes: start the others, "+
-			"or check Size and that %s; it must also list the previous release", 1+others, self.Config.Size, listingAdvice)
+			"or check Size and that %s; Seeds must also list the processes of the previous release", 1+others, self.Config.Size, listingAdvice)
 	}
 	return nil
 }

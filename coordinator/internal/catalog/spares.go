@@ -26,7 +26,7 @@ const (
 	maxChosenLast = 16
 	// provenUptime is how long a process must run to count as proven.
 	provenUptime = time.Minute
-	// stableUptime is how long a preferred spare must run before it replaces a working member; see
+	// stableUptime is how long a spare must run before it replaces a working member; see
 	// preferred.go. The kubelet forgets the crashes of a container after the same time.
 	stableUptime = 10 * time.Minute
 )

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"regexp"
 	"slices"
-	"time"
 )
 
 const (
@@ -76,7 +75,7 @@ func (c *Catalog) dependsOn(zone string) (groups int, members []NodeID) {
 func (c *Catalog) improveMembers(reports Reports, times Times) bool {
 	spares := slices.DeleteFunc(c.spares(reports), func(spare Member) bool {
 		r := reports[spare.ID]
-		return !r.isProven() || r.Draining || slices.Contains(c.ChosenLast, spare.ID)
+		return r.Uptime < stableUptime || r.Draining || slices.Contains(c.ChosenLast, spare.ID)
 	})
 	if len(spares) == 0 || len(c.Members) < minReplicas || c.AutoRepair.Disabled || !c.isSettled(reports) {
 		return false
@@ -88,7 +87,7 @@ func (c *Catalog) improveMembers(reports Reports, times Times) bool {
 	members := slices.SortedStableFunc(slices.Values(c.Members), preferredLast)
 	for _, spare := range spares {
 		for _, m := range members {
-			reason := c.improvementReason(m, spare, reports[spare.ID].Uptime)
+			reason := c.improvementReason(m, spare)
 			if reason == "" {
 				continue
 			}
@@ -103,9 +102,8 @@ func (c *Catalog) improveMembers(reports Reports, times Times) bool {
 	return false
 }
 
-// improvementReason says why spare, which has run for uptime, would be a better member than m, or
-// returns "".
-func (c *Catalog) improvementReason(m, spare Member, uptime time.Duration) string {
+// improvementReason says why spare would be a better member than m, or returns "".
+func (c *Catalog) improvementReason(m, spare Member) string {
 	if spare.Ephemeral != m.Ephemeral || spare.Zone == "" && m.Zone != "" {
 		return ""
 	}
@@ -116,8 +114,7 @@ func (c *Catalog) improvementReason(m, spare Member, uptime time.Duration) strin
 			return fmt.Sprintf("it shares zone %s with another member", m.Zone)
 		}
 	}
-	outranks := c.isPreferred(spare) && !c.isPreferred(m) && uptime >= stableUptime
-	if sharingAfter <= sharingBefore && outranks {
+	if sharingAfter <= sharingBefore && c.isPreferred(spare) && !c.isPreferred(m) {
 		return fmt.Sprintf("it is not among the first %d pods", c.Size)
 	}
 	return ""

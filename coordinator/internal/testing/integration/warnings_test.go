@@ -73,6 +73,8 @@ func TestWarnings_SharedZoneUntilSpareTakesOver(t *testing.T) {
 			require.NoError(t, d.pods[0].Coordinator().WaitAvailable(harness.Context(t)))
 			held := mustTryAcquire(t, d.pods[0].Coordinator(), "of the replaced member")
 			d.create(1, on("c"))
+			time.Sleep(9 * time.Minute)
+			require.Contains(t, warningsOf(d.pods[0]), "the loss of zone a", "the spare may still crash")
 			d.awaitHealth(90*time.Second, admin.Healthy)
 			require.Len(t, d.requireSettled(3, gracePeriod).AutoRepair.Recent, 1)
 			harness.RequireHeld(t, held)
