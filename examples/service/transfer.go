@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"encoding/json"
@@ -28,8 +29,8 @@ var (
 // With a short TTL, a process that pauses is more likely to lose its leases and then write. That is
 // safe, because the guard rejects the write if a later holder has written, and the caller retries.
 //
-// A TTL must be at least four election timeouts, so it rises with PALISADE_ELECTION_TIMEOUT.
-var transferTTL = 4 * max(member.DefaultElectionTimeout, configuredElectionTimeout())
+// A TTL must be at least four election timeouts, so it follows PALISADE_ELECTION_TIMEOUT.
+var transferTTL = 4 * cmp.Or(configuredElectionTimeout(), member.DefaultElectionTimeout)
 
 // configuredElectionTimeout returns zero if the variable is unset. OpenOrConnect reports an invalid
 // value.
