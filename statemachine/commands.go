@@ -68,6 +68,9 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 // b is locked, it asks for b again, and waits. If a is locked, it withdraws b and asks again later.
 // Reporting each request would make b look twice as popular as a. So a tentative request counts
 // only once its lease is used, or if its rejection is final because the caller does not wait.
+//
+// A tentative request never queues, so its MaxWaiters limits nothing. A caller that will wait sets
+// it to the configured limit, which is always positive, and any other caller to zero.
 func (m *Machine) reportAcquire(c Acquire, free bool) {
 	callerWaits := c.MaxWaiters > 0
 	mayBeRepeated := c.Tentative && (free || callerWaits)

@@ -131,8 +131,8 @@ func (p postgres) mark(ctx context.Context, tx Conn) (m mark, err error) {
 // tables. The role matters because the path may contain "$user".
 //
 // It restores them for the session. If the write function has used SET without LOCAL, the next call
-// on this connection would otherwise begin with the other tables. The function's values return
-// until the transaction ends, because its deferred triggers run at the commit.
+// on this connection would otherwise begin with the other tables. The returned function applies the
+// write function's settings again with SET LOCAL, because deferred triggers run at the commit.
 func (postgres) checkMark(ctx context.Context, tx Conn, m mark) (func() error, error) {
 	changed, err := postgresReadMark(ctx, tx, m.id)
 	if err != nil || changed.tables == m.tables {

@@ -79,7 +79,7 @@ func ExampleElector() {
 
 	elector, err := gocronlock.NewElector(ctx, c, "ledger/scheduler")
 	check(err)
-	s, err := gocron.NewScheduler(gocron.WithDistributedElector(elector))
+	s, err := gocron.NewScheduler(gocron.WithDistributedElector(elector), gocron.WithLocation(time.UTC))
 	check(err)
 
 	done := make(chan struct{}, 1)
