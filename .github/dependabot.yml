@@ -9,13 +9,11 @@ updates:
     groups:
       go:
         patterns: ["*"]
+    # A newer requirement raises that module in every program that adds Palisade, so the others keep
+    # their oldest versions; see "Dependencies" in CONTRIBUTING.md.
     allow:
-      - dependency-type: direct
+      - dependency-name: github.com/cockroachdb/pebble/v2 # stores the Raft log
       - dependency-name: github.com/cockroachdb/swiss # each release of Go needs a newer one
-    ignore:
-      - dependency-name: github.com/palisade-go/* # internal/release sets these versions
-      - dependency-name: github.com/lni/* # see "Upgrading Dragonboat" in docs/dragonboat.md
-      - dependency-name: github.com/cockroachdb/pebble # Dragonboat builds only with this version
 
   - package-ecosystem: github-actions
     directory: /
