@@ -57,7 +57,8 @@ func (t *throttle) busy() time.Duration {
 // default file system, because Palisade has no setting for that.
 func throttleLog(bytesPerSecond int) *throttle {
 	t := &throttle{bytesPerSecond: bytesPerSecond}
-	pebbleutil.PrivateFS = throttledFS{pebbleutil.PrivateFS, t}
+	newLogFS := pebbleutil.NewLogFS
+	pebbleutil.NewLogFS = func(freeProcessor func() bool) vfs.FS { return throttledFS{newLogFS(freeProcessor), t} }
 	return t
 }
 

@@ -27,6 +27,9 @@ import (
 const (
 	// delaysPerCommit covers a commit on a follower, which takes four messages and a sync.
 	delaysPerCommit = 5
+	// SaturationDelay is the longest that Go lets one goroutine compute. A longer scheduling delay
+	// shows that goroutines queue for the processors.
+	SaturationDelay = 20 * time.Millisecond
 	// MaxSchedulingDelay limits a measurement, which may include a pause of the whole process.
 	MaxSchedulingDelay = 10 * time.Second
 
@@ -82,6 +85,9 @@ func (m *SchedulingMonitor) Delay() time.Duration {
 	}
 	return m.estimate
 }
+
+// Saturated reports whether Delay exceeds SaturationDelay.
+func (m *SchedulingMonitor) Saturated() bool { return m.Delay() > SaturationDelay }
 
 func (m *SchedulingMonitor) measure() {
 	m.yield()

@@ -122,10 +122,15 @@ type FileSystems struct {
 
 func (cfg *Config) fileSystems() FileSystems {
 	if cfg.Env.FileSystems == nil {
-		return FileSystems{}
+		return FileSystems{Log: pebbleutil.NewLogFS(cfg.syncFreesProcessor)}
 	}
 	return cfg.Env.FileSystems.(FileSystems)
 }
+
+// syncFreesProcessor reports whether a sync of the log should free its Go processor. In a saturated
+// process, each sync would then be followed by a whole scheduling delay. With 32 computing
+// goroutines, that doubled the time of an acquire.
+func (cfg *Config) syncFreesProcessor() bool { return !cfg.Env.Scheduling.Saturated() }
 
 // Host runs the local replicas. It implements protocol.Host.
 type Host struct {

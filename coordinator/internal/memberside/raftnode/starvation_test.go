@@ -274,7 +274,7 @@ func TestPinger_DelayCountsUntilNextPingIsLate(t *testing.T) {
 }
 
 func TestStarvation_PollsOnlyForOwnLongDelay(t *testing.T) {
-	for delay, want := range map[time.Duration]bool{minPolledDelay: false, 2 * minPolledDelay: true} {
+	for delay, want := range map[time.Duration]bool{clock.SaturationDelay: false, 2 * clock.SaturationDelay: true} {
 		simulate(t, delay.String(), func(t *testing.T) {
 			c := startStarvable(t)
 			c.starve(delay, 2, 3)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/lni/dragonboat/v4/config"
 	"github.com/lni/dragonboat/v4/raftio"
@@ -41,14 +40,10 @@ func (c Config) sendFrame(stream *netstream.Stream, address, service string, fra
 	return stream.Send(frame)
 }
 
-// minPolledDelay is the scheduling delay above which polling a stream saves more time than it adds.
-// It is the longest that Go lets one goroutine compute. With a limit of 2 ms, applications that
-// were 50% or 70% busy got their locks no sooner.
-const minPolledDelay = 20 * time.Millisecond
-
 // shouldPoll reports whether to poll the streams from peers; see netstream.Stream.PollWhile. A
 // commit takes up to four messages, and each would otherwise wait for a whole scheduling delay.
-func (c Config) shouldPoll() bool { return c.Scheduling.Delay() > minPolledDelay }
+// Polling from a delay of 2 ms got applications that were 50% or 70% busy their locks no sooner.
+func (c Config) shouldPoll() bool { return c.Scheduling.Saturated() }
 
 // raftTransport implements Dragonboat's transport on a Network. It is also its own
 // factory, so that it exists before the NodeHost does.
