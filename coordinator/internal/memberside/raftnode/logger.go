@@ -165,17 +165,40 @@ func (l dragonboatLogger) emit(level slog.Level, text string, suppressed int) {
 	}
 }
 
-// Dragonboat's logging library redirects the standard logger and clears its flags
-// during package initialization. This init runs later and undoes that. It does
-// not affect a logger that is configured in main.
+// Dragonboat's logging library redirects the standard logger and clears its flags and prefix during
+// package initialization. This init runs later. The packages that import this one, including main,
+// are initialized after it, but Go may initialize the program's other packages at any point.
 func init() { restoreStandardLogger() }
 
-// restoreStandardLogger restores the default output and flags if Dragonboat has
-// replaced them.
+// restoreStandardLogger resets the standard logger, unless the program has set its output since
+// Dragonboat did.
 func restoreStandardLogger() {
-	if fmt.Sprintf("%T", log.Writer()) != "capnslog.packageWriter" {
-		return
+	if fmt.Sprintf("%T", log.Writer()) == "capnslog.packageWriter" {
+		resetStandardLogger()
 	}
+}
+
+// resetStandardLogger sends the standard logger's output to the default handler of slog if the
+// program has set one, and otherwise to standard error. If the program called log.SetOutput,
+// SetFlags or SetPrefix before Dragonboat did, those values are lost.
+func resetStandardLogger() {
 	log.SetOutput(os.Stderr)
-	log.SetFlags(log.LstdFlags)
+	if log.Flags() == 0 {
+		log.SetFlags(log.LstdFlags)
+	}
+	if !writesToStandardLogger(slog.Default().Handler()) {
+		slog.SetDefault(slog.Default()) // redirects the standard logger again
+	}
+}
+
+// writesToStandardLogger reports whether h is the initial handler of slog, or has it in a field.
+// The standard logger must not be redirected to such a handler:
+//
+//  1. A program wraps the initial handler, for example to change its level, and calls
+//     slog.SetDefault. It then calls log.SetOutput, as https://go.dev/issue/61892 requires.
+//  2. resetStandardLogger repeats only the first call.
+//  3. The standard logger locks its mutex and calls the handler, which calls the standard logger.
+//     The program hangs at its first message.
+func writesToStandardLogger(h slog.Handler) bool {
+	return strings.Contains(fmt.Sprintf("%#v", h), "slog.defaultHandler")
 }

@@ -2,7 +2,9 @@ package raftnode
 
 import (
 	"bytes"
+	"context"
 	"errors"
+	"io"
 	"log"
 	"log/slog"
 	"os"
@@ -122,4 +124,43 @@ func TestStandardLogger_KeepsCustomOutput(t *testing.T) {
 	restoreStandardLogger()
 	require.Same(t, &out, log.Writer())
 	require.Equal(t, log.Lmicroseconds, log.Flags())
+}
+
+// levelHandler wraps a handler, like the example in the documentation of slog.
+type levelHandler struct {
+	slog.Handler
+	level slog.Level
+}
+
+func (h *levelHandler) Enabled(_ context.Context, level slog.Level) bool { return level >= h.level }
+
+// The job "consumer" checks this with the order of initialization of a real program.
+func TestStandardLogger_KeepsProgramSettings(t *testing.T) {
+	initial := slog.Default()
+	t.Cleanup(func() {
+		slog.SetDefault(initial)
+		log.SetOutput(initialStderr)
+		log.SetFlags(log.LstdFlags)
+	})
+	redirect := func() { // as Dragonboat does
+		log.SetOutput(io.Discard)
+		log.SetFlags(0)
+	}
+
+	redirect()
+	log.SetFlags(log.Lshortfile)
+	resetStandardLogger()
+	require.Equal(t, log.Lshortfile, log.Flags())
+
+	var out bytes.Buffer
+	slog.SetDefault(slog.New(slog.NewJSONHandler(&out, nil)))
+	redirect()
+	resetStandardLogger()
+	log.Print("hello")
+	require.Contains(t, out.String(), `"msg":"hello"`)
+
+	slog.SetDefault(slog.New(&levelHandler{initial.Handler(), slog.LevelDebug}))
+	redirect()
+	resetStandardLogger()
+	require.True(t, log.Writer() == initialStderr, "the standard logger would call itself")
 }
