@@ -85,7 +85,7 @@ func benchmarking() bool {
 // [UseMemoryTempDir].
 func PrepareBubbles() {
 	if Race {
-		// In Go 1.26, the timers of a synctest bubble share one race detector context. The
+		// Before Go 1.27, the timers of a synctest bubble share one race detector context. The
 		// runtime can crash if two threads run them at once.
 		runtime.GOMAXPROCS(1)
 	}
