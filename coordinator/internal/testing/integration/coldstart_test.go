@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/protocoltest"
 	"github.com/palisade-go/palisade/internal/netstream"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -27,6 +28,7 @@ const farRoundTrip = 280 * time.Millisecond
 var defaultResponseTimeout = protocol.ResponseTimeout(protocol.DefaultElectionTimeout)
 
 func TestColdStart_DistantClients(t *testing.T) {
+	testutil.Integration(t)
 	for _, between := range []time.Duration{0, farRoundTrip} {
 		runInBubble(t, fmt.Sprint("members_", between, "_apart"), func(t *testing.T) {
 			c := newNamedCluster(t, 3)
@@ -47,6 +49,7 @@ func TestColdStart_DistantClients(t *testing.T) {
 
 // TCP, TLS, the hello, opening the session and the request take one round trip each.
 func TestColdStart_FirstGrantTakesFiveRoundTrips(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 3)
 		c.start(0)
@@ -60,6 +63,7 @@ func TestColdStart_FirstGrantTakesFiveRoundTrips(t *testing.T) {
 
 // The connection alone takes longer than the response timeout.
 func TestColdStart_EveryCallWaitsForFirstConnection(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 3)
 		c.start(0)
@@ -116,6 +120,7 @@ func boundedCalls(ctx context.Context) []func(*coordinator.Coordinator) error {
 }
 
 func TestColdStart_CallsWithoutDeadlineFailIfClusterIsDown(t *testing.T) {
+	testutil.Integration(t)
 	const handshakeTimeout = 5 * time.Second // of package netstream
 	for name, dialTime := range map[string]time.Duration{"refused": 0, "silent": handshakeTimeout} {
 		runInBubble(t, name, func(t *testing.T) {
@@ -142,6 +147,7 @@ func TestColdStart_CallsWithoutDeadlineFailIfClusterIsDown(t *testing.T) {
 
 // The first member has no replica of the group, and the others' names take long to resolve.
 func TestColdStart_FirstUseOfGroupWaitsForConnection(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 6, harness.Layout(4, 3))
 		c.start(0)
@@ -156,6 +162,7 @@ func TestColdStart_FirstUseOfGroupWaitsForConnection(t *testing.T) {
 }
 
 func TestColdStart_DistantClientSwitchesToUndialedMember(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		const roundTrip = 400 * time.Millisecond
 		c := newNamedCluster(t, 3)
@@ -176,6 +183,7 @@ func TestColdStart_DistantClientSwitchesToUndialedMember(t *testing.T) {
 }
 
 func TestColdStart_DistantClientMovesToLeader(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 3)
 		c.start(farRoundTrip)
@@ -189,6 +197,7 @@ func TestColdStart_DistantClientMovesToLeader(t *testing.T) {
 }
 
 func TestColdStart_DistantMemberRestarts(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 3)
 		c.start(farRoundTrip)
@@ -204,6 +213,7 @@ func TestColdStart_DistantMemberRestarts(t *testing.T) {
 
 // The caller allows less than the response timeout, which must not prevent the stale description.
 func TestCluster_StaleWithinShortDeadline(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 3)
 		c.start(0)
@@ -219,6 +229,7 @@ func TestCluster_StaleWithinShortDeadline(t *testing.T) {
 
 // A peer that is blocked on its disk sends the transport's empty frames, but no report.
 func TestColdStart_MemberCallFailsIfPeersNeverReport(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		m := harness.New(t, 3, harness.Stopped)

@@ -319,6 +319,7 @@ func TestDeployment_FirstPodsKeepQuorum(t *testing.T) {
 }
 
 func TestDeployment_LeaseOutlastsRoles(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
 		d.add(3)
@@ -335,6 +336,7 @@ func TestDeployment_LeaseOutlastsRoles(t *testing.T) {
 }
 
 func TestDeployment_StopsPromptly(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
 		d.add(4)
@@ -347,6 +349,7 @@ func TestDeployment_StopsPromptly(t *testing.T) {
 
 // The pods of the previous version are in the Service, but do not listen on its port.
 func TestDeployment_AddsPalisade(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
 		old := []string{"old-1", "old-2", "old-3"}
@@ -363,6 +366,7 @@ func TestDeployment_AddsPalisade(t *testing.T) {
 }
 
 func TestDeployment_TwoClustersBecomeOne(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
 		d.add(3)
@@ -384,6 +388,7 @@ func TestDeployment_TwoClustersBecomeOne(t *testing.T) {
 }
 
 func TestDeployment_JoinsClusterWithQuorum(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
 		d.add(3)
@@ -400,6 +405,7 @@ func TestDeployment_JoinsClusterWithQuorum(t *testing.T) {
 }
 
 func TestDeployment_MisspelledSeedStartsNoCluster(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
 		pods := d.create(3, func(cfg *member.Config) { cfg.Seeds = append(cfg.Seeds, "typo:7400") })

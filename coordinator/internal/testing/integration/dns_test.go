@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
 )
 
@@ -114,6 +115,7 @@ func mustTryAcquire(t *testing.T, c *coordinator.Coordinator, key string) *coord
 }
 
 func TestDNS_SlowLookupsDelayStartOnce(t *testing.T) {
+	testutil.Integration(t)
 	for _, lookupTime := range []time.Duration{5 * time.Second, 10 * time.Second, 20 * time.Second} {
 		runInBubble(t, lookupTime.String(), func(t *testing.T) {
 			c := newNamedCluster(t, 3)
@@ -147,6 +149,7 @@ var dnsFailures = map[string]struct {
 }
 
 func TestDNS_RunningClusterSurvivesFailure(t *testing.T) {
+	testutil.Integration(t)
 	for name, failure := range dnsFailures {
 		runInBubble(t, name, func(t *testing.T) {
 			c := newNamedCluster(t, 3)
@@ -175,6 +178,7 @@ func TestDNS_RunningClusterSurvivesFailure(t *testing.T) {
 
 // The new process has never resolved a name, but the other members can dial it.
 func TestDNS_MemberRestartsDuringFailure(t *testing.T) {
+	testutil.Integration(t)
 	for name, failure := range dnsFailures {
 		runInBubble(t, name, func(t *testing.T) {
 			c := newNamedCluster(t, 3)
@@ -194,6 +198,7 @@ func TestDNS_MemberRestartsDuringFailure(t *testing.T) {
 // A StatefulSet is updated. Each pod returns with its volume and a new IP address. Its old address
 // does not answer, and the names resolve to that one for another 30 seconds.
 func TestDNS_RolloutWithStaleCache(t *testing.T) {
+	testutil.Integration(t)
 	const cacheTime = 30 * time.Second
 	for name, tt := range map[string]struct {
 		seeds    []string
@@ -238,6 +243,7 @@ func TestDNS_RolloutWithStaleCache(t *testing.T) {
 }
 
 func TestDNS_CloseDoesNotWaitForLookup(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 3)
 		c.setLookup(time.Hour, nil)

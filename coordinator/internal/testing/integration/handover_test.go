@@ -29,6 +29,7 @@ func runAfterSignal(c *coordinator.Coordinator, job func()) error {
 }
 
 func TestHandover_JobOutlastsGracePeriod(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
 		d.add(3)
@@ -54,6 +55,7 @@ func TestHandover_JobOutlastsGracePeriod(t *testing.T) {
 }
 
 func TestHandover_LongNotice(t *testing.T) {
+	testutil.Integration(t)
 	for name, stop := range map[string]func(*coordinator.Coordinator) error{
 		"Run": func(c *coordinator.Coordinator) error { return runAfterSignal(c, func() {}) },
 		"Shutdown": func(c *coordinator.Coordinator) error {
@@ -85,6 +87,7 @@ func TestHandover_LongNotice(t *testing.T) {
 }
 
 func TestHandover_UndialableSpareStopsRollout(t *testing.T) {
+	testutil.Integration(t)
 	for _, fault := range []string{"refused", "dropped", "another process"} {
 		runInBubble(t, fault, func(t *testing.T) {
 			d := newDeployment(t)
@@ -122,6 +125,7 @@ func TestHandover_UndialableSpareStopsRollout(t *testing.T) {
 }
 
 func TestHandover_RepairOffStopsRollout(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
 		d.add(3)
@@ -142,6 +146,7 @@ func TestHandover_RepairOffStopsRollout(t *testing.T) {
 }
 
 func TestHandover_MembersWithVolumesStopOneByOne(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
 		d.create(4, func(cfg *member.Config) { cfg.Storage = member.Persistent })
@@ -159,6 +164,7 @@ func TestHandover_MembersWithVolumesStopOneByOne(t *testing.T) {
 
 // No quorum is left to confirm the releases of the last member, a spare and a client.
 func TestShutdown_ReleaseWithoutQuorum(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
 		d := newDeployment(t)

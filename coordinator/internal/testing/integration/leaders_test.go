@@ -48,6 +48,7 @@ func requireNoElection(t *testing.T, n *harness.Node) {
 }
 
 func TestLeaders_SharedByReplicaSet(t *testing.T) {
+	testutil.Integration(t)
 	start := func(t *testing.T) *harness.Cluster {
 		c := harness.New(t, 3, harness.Layout(member.DefaultGroups, 0), harness.LeaderBalancing)
 		for group := 1; group <= member.DefaultGroups; group++ {

@@ -112,6 +112,7 @@ func replaceNode3(t *testing.T, c *harness.Cluster) {
 }
 
 func TestMembership_ReplaceWipedMember(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var log testutil.Buffer
@@ -150,6 +151,7 @@ func TestMembership_ReplaceRolledBackMember(t *testing.T) {
 }
 
 func TestMembership_RefusalsChangeNothing(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, ctx := harness.New(t, 3, harness.Layout(1, 0)), harness.Context(t)
@@ -259,6 +261,7 @@ func TestMembership_NewMemberIsNotCalledUnreachable(t *testing.T) {
 }
 
 func TestMembership_WipedTwiceBesideStalledLearner(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3, harness.Layout(1, 0), harness.DefaultTimeouts)
@@ -279,6 +282,7 @@ func TestMembership_WipedTwiceBesideStalledLearner(t *testing.T) {
 }
 
 func TestMembership_ResumesAfterUnreadableStores(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3, harness.Layout(1, 0))

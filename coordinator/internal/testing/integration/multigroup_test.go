@@ -14,6 +14,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // wideLatency is the one-way delay between the nodes of a wide cluster.
@@ -34,6 +35,7 @@ func elapsed(fn func()) time.Duration {
 }
 
 func TestAcquireAll_RoundTrips(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		const groups = 8
 		c := harness.New(t, 3, harness.Layout(groups, 3))
@@ -104,6 +106,7 @@ func TestAcquireAll_RoundTrips(t *testing.T) {
 
 // Each process is the closest to one of the groups, so each gets one key first.
 func TestAcquireAll_CollidingCallsMakeProgress(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		const groups = 3
 		c := harness.New(t, groups, harness.Layout(groups, 3))

@@ -107,6 +107,7 @@ func burst(t *testing.T, callers []*harness.Node, count int, prefix string, opts
 }
 
 func TestOverload_PastStallDelaysNothing(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const (

@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // firstError returns the error with which a List or Watch begins.
@@ -39,6 +40,7 @@ func requireDenied(t *testing.T, err error, text string) {
 }
 
 func TestPolicy_DeniesAtOnce(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		policies := harness.NewPolicyFile(t, fmt.Sprintf(`"app": {"lock": ["app/"], "read": ["shared/"], "max_ttl": "%v", "max_min_hold": "1s"}`, harness.TTL))
 		c := harness.New(t, 1, harness.Layout(2, 0), policies.Option())
@@ -84,6 +86,7 @@ func TestPolicy_DeniesAtOnce(t *testing.T) {
 }
 
 func TestPolicy_ChangesOnline(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		policies := harness.NewPolicyFile(t, "")
 		opened := time.Now()
@@ -138,6 +141,7 @@ func TestPolicy_ChangesOnline(t *testing.T) {
 }
 
 func TestPolicy_Limits(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		const maxTTL = harness.TTL / 2
 		policies := harness.NewPolicyFile(t, fmt.Sprintf(`"app": {"lock": [""], "max_ttl": "%v", "max_waiters": 1}`, maxTTL))
@@ -165,6 +169,7 @@ func TestPolicy_Limits(t *testing.T) {
 
 // Each of three names may see only two of the three keys in a cycle.
 func TestPolicy_DeadlockThroughHiddenKey(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		policies := harness.NewPolicyFile(t, `
 			"alice": {"lock": ["apples", "beans"]},
@@ -205,6 +210,7 @@ func TestPolicy_DeadlockThroughHiddenKey(t *testing.T) {
 
 // ErrLimitExceeded also stands for quotas, so its text must say that a key's queue is meant.
 func TestFullQueue_SaysWhatToDo(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 1, harness.Layout(1, 0))
 		faulty := c.AddClientAs("faulty")
@@ -219,6 +225,7 @@ func TestFullQueue_SaysWhatToDo(t *testing.T) {
 }
 
 func TestPolicy_RateCostsNoLease(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 1, harness.NewPolicyFile(t, `"app": {"lock": [""], "max_rate": 2}`).Option())
 		client := c.AddClientAs("app")
@@ -241,6 +248,7 @@ func TestPolicy_RateCostsNoLease(t *testing.T) {
 const tenantDenied = `the policy file denies the tenant "app"`
 
 func TestPolicy_DeniedTenantLosesItsLeases(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		policies := harness.NewPolicyFile(t, "")
 		c := harness.New(t, 3, harness.DefaultTimeouts, policies.Option())
@@ -270,6 +278,7 @@ func TestPolicy_DeniedTenantLosesItsLeases(t *testing.T) {
 }
 
 func TestPolicy_SurvivesLossOfAllDisks(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		policies := harness.NewPolicyFile(t, "")
 		c := harness.New(t, 3, policies.Option(), locktest.WithConfig(func(_ int, cfg *member.Config) {
@@ -302,6 +311,7 @@ func TestPolicy_SurvivesLossOfAllDisks(t *testing.T) {
 }
 
 func TestPolicy_MissingAndDifferingFiles(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		files := map[int]harness.PolicyFile{}
 		for node := 1; node <= 3; node++ {
@@ -346,6 +356,7 @@ func TestPolicy_MissingAndDifferingFiles(t *testing.T) {
 
 // The version of the catalog does not show that the policy has changed.
 func TestPolicy_ChangesWhileDisconnected(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		policies := harness.NewPolicyFile(t, "")
 		c := harness.New(t, 1, policies.Option())
@@ -360,6 +371,7 @@ func TestPolicy_ChangesWhileDisconnected(t *testing.T) {
 }
 
 func TestMaxTTL_LowerSettingOfMemberApplies(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		const maxTTL = harness.TTL + time.Second
 		c := harness.New(t, 1)

@@ -20,6 +20,7 @@ import (
 
 // Node 3 receives a snapshot, and then replaces its store.
 func TestDataDirectory_IsPrivate(t *testing.T) {
+	testutil.Integration(t)
 	testutil.ClearUmask(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3, locktest.WithSnapshotEntries(harness.SnapshotEntries))
@@ -51,6 +52,7 @@ func TestDataDirectory_IsPrivate(t *testing.T) {
 
 // Unlike package locktest, member.Open uses the default file systems.
 func TestDataDirectory_IsPrivateInOpenDirectory(t *testing.T) {
+	testutil.Integration(t)
 	testutil.ClearUmask(t)
 	dir := t.TempDir()
 	require.NoError(t, os.Chmod(dir, 0o777))

@@ -51,6 +51,7 @@ func lockInTurn(c *harness.Cluster, name string, lock func(client *coordinator.C
 }
 
 func TestQuota_OnlyTheFaultyNameIsRefused(t *testing.T) {
+	testutil.Integration(t)
 	runInBubble(t, "sessions", func(t *testing.T) {
 		c := newClusterWithLimits(t, member.ClientLimits{MaxSessions: 8})
 		leaveLease := func(client *coordinator.Coordinator, key string) error {
@@ -115,6 +116,7 @@ func TestQuota_OnlyTheFaultyNameIsRefused(t *testing.T) {
 }
 
 func TestClients_CountsAllGroupsAndMembers(t *testing.T) {
+	testutil.Integration(t)
 	runInBubble(t, "usage", func(t *testing.T) {
 		// Each member stores only some of the groups.
 		c := harness.New(t, 6, harness.Layout(4, 3))
@@ -150,7 +152,6 @@ func TestClients_CountsAllGroupsAndMembers(t *testing.T) {
 	})
 
 	runInBubble(t, "several pages", func(t *testing.T) {
-		testutil.Integration(t)
 		c := harness.New(t, 1, harness.Layout(1, 0))
 		const names = protocol.MaxPageUsage + 10
 		for i := range names {

@@ -18,6 +18,7 @@ import (
 )
 
 func TestReady_WaitsForReplacement(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3, harness.DefaultTimeouts)
 		blockStep := func(step catalog.Action) {
@@ -45,6 +46,7 @@ func TestReady_WaitsForReplacement(t *testing.T) {
 }
 
 func TestLive_AfterStorageFailure(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3, harness.Layout(1, 3))

@@ -214,6 +214,7 @@ func TestRecovery_ChangesSettings(t *testing.T) {
 }
 
 func TestRecovery_ReturnsToOneMember(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
@@ -230,6 +231,7 @@ func TestRecovery_ReturnsToOneMember(t *testing.T) {
 }
 
 func TestRecovery_SoleMemberWithoutNetwork(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, err := member.Open(harness.Context(t), member.Config{Dir: t.TempDir(), Size: 1, TTL: 4 * time.Second, MaxTTL: 4 * time.Second})
@@ -261,6 +263,7 @@ func (c *justCanceled) Err() error {
 // A recovery ends an outer lease, and so cancels a nested Acquire at the moment at which its
 // request fails.
 func TestRecovery_CanceledAcquireIsNoOutage(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
@@ -301,6 +304,7 @@ func TestRecovery_TokensRiseAfterLaterRebuild(t *testing.T) {
 
 // The operator wrongly names two members as stopped, which run behind a partition.
 func TestRecovery_BehindPartition(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
@@ -333,6 +337,7 @@ func separate(c *harness.Cluster, left, right []*harness.Node) {
 }
 
 func TestRecovery_StrayMemberLeavesClusterAlone(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
@@ -356,6 +361,7 @@ func TestRecovery_StrayMemberLeavesClusterAlone(t *testing.T) {
 
 // The application's files have the names of those in a store.
 func TestRecovery_LeavesApplicationFiles(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
@@ -379,6 +385,7 @@ func TestRecovery_LeavesApplicationFiles(t *testing.T) {
 }
 
 func TestRecovery_OutdatedPlan(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
@@ -404,6 +411,7 @@ func TestRecovery_OutdatedPlan(t *testing.T) {
 // A copy of member 2 forms a quorum with 3. The members then restart in isolation, so that none can
 // find the conflict again.
 func TestRecovery_ConflictOutlastsRestart(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3, harness.Layout(1, 3))
@@ -458,6 +466,7 @@ func requireRecovered(t *testing.T, c *harness.Cluster, nodes ...*harness.Node) 
 
 // The command reaches one node, which then restarts. The others still have a quorum.
 func TestRecovery_OrderSpreads(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
@@ -470,6 +479,7 @@ func TestRecovery_OrderSpreads(t *testing.T) {
 }
 
 func TestRecovery_FailedStoreMustBeNamed(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
@@ -706,6 +716,7 @@ func TestRecovery_NotBehindPartition(t *testing.T) {
 }
 
 func TestRecovery_SparesExplainOutage(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var log testutil.Buffer
@@ -742,6 +753,7 @@ func TestRecovery_SparesExplainOutage(t *testing.T) {
 
 // Once the members return, the client stops dialing the spare, so nothing replaces its diagnosis.
 func TestRecovery_ClientForgetsEndedOutage(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const diagnosis = "is lost or unreachable"
@@ -770,6 +782,7 @@ func TestRecovery_ClientForgetsEndedOutage(t *testing.T) {
 
 // A database may be restored under another cluster than the one whose tokens are in its fences.
 func TestTokens_OlderClusterPassesNewerOne(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		staging := harness.New(t, 3).Node(1)

@@ -84,6 +84,7 @@ func TestReady_MistakeStopsRollout(t *testing.T) {
 }
 
 func TestReady_ServiceOmitsUnreadyPods(t *testing.T) {
+	testutil.Integration(t)
 	for name, running := range map[string]int{"first deployment": 0, "running cluster": 3} {
 		runInBubble(t, name, func(t *testing.T) {
 			d := newDeployment(t)
@@ -99,6 +100,7 @@ func TestReady_ServiceOmitsUnreadyPods(t *testing.T) {
 
 // A rollout must be able to deploy a fix during an outage.
 func TestReady_WithoutQuorum(t *testing.T) {
+	testutil.Integration(t)
 	for name, wipe := range map[string]bool{"with a store": false, "without a store": true} {
 		runInBubble(t, name, func(t *testing.T) {
 			c := harness.New(t, 5, harness.DefaultTimeouts, harness.Layout(2, 5))

@@ -12,10 +12,12 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // The client uses the leader, so no follower has a request until the client has left it.
 func TestFailover_SilentLeader(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	const e, groups, leader = member.DefaultElectionTimeout, 2, 1
 	defaults := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.ElectionTimeout = e })
@@ -57,6 +59,7 @@ func TestFailover_SilentLeader(t *testing.T) {
 // No client has a second connection. A queued request has no proposal in flight, and its client
 // learns of the grant only after it has left the member.
 func TestFailover_ManyClientsLeaveSilentMember(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	const e, ttl, frozen, holders = member.DefaultElectionTimeout, coordinator.DefaultTTL, 1, 65
 	defaults := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.ElectionTimeout = e })
@@ -109,6 +112,7 @@ func TestFailover_ManyClientsLeaveSilentMember(t *testing.T) {
 }
 
 func TestClient_IdleSendsNoPings(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const idle = 10 * time.Second

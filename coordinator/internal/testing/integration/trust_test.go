@@ -75,12 +75,10 @@ func addTLSClient(c *harness.Cluster, files transport.TLS) *harness.Node {
 }
 
 func TestTrust_AdminLosesItsRights(t *testing.T) {
+	testutil.Integration(t)
 	const alice = "alice.ops.test"
 	for _, event := range []string{"certificate expires", "CA is removed", "Mapper denies it"} {
 		runInBubble(t, event, func(t *testing.T) {
-			if event != "certificate expires" {
-				testutil.Integration(t)
-			}
 			ca, adminCA := tlstest.NewCA(t), tlstest.NewCA(t)
 			d := newCertificateDirs(t)
 			eventTime := time.Now().Add(20 * time.Second)
@@ -161,12 +159,10 @@ func TestTrust_ExpiredMemberIsDisconnected(t *testing.T) {
 
 // The round trip is 280 ms, so a new stream would take most of an election timeout.
 func TestTrust_RotationIsHarmless(t *testing.T) {
+	testutil.Integration(t)
 	const latency = 140 * time.Millisecond
 	for _, rotation := range []string{"same CA", "new CA"} {
 		runInBubble(t, rotation, func(t *testing.T) {
-			if rotation != "same CA" {
-				testutil.Integration(t)
-			}
 			first, second := tlstest.NewCA(t), tlstest.NewCA(t)
 			d := newCertificateDirs(t)
 			names := []string{nodeName(1), nodeName(2), nodeName(3), "worker.apps.test"}

@@ -13,6 +13,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // versionCluster is a cluster whose processes have the current or the next protocol version.
@@ -73,6 +74,7 @@ func (c *versionCluster) exercise(client *coordinator.Coordinator) {
 }
 
 func TestVersion_NewerClientAndOlderMembers(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newVersionCluster(t, 0)
 		client := c.connect(1)
@@ -82,6 +84,7 @@ func TestVersion_NewerClientAndOlderMembers(t *testing.T) {
 }
 
 func TestVersion_OlderClientAndNewerMembers(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newVersionCluster(t, 1)
 		client := c.connect(0)
@@ -93,6 +96,7 @@ func TestVersion_OlderClientAndNewerMembers(t *testing.T) {
 
 // This shows that the other tests depend on the negotiated version.
 func TestVersion_RequestThatIgnoresVersionIsNotExecuted(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newVersionCluster(t, 0)
 		c.next.ignoreVersion.Store(true)
@@ -105,6 +109,7 @@ func TestVersion_RequestThatIgnoresVersionIsNotExecuted(t *testing.T) {
 }
 
 func TestVersion_RollingUpgradeAndRollbackKeepLeases(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newVersionCluster(t, 0)
 		var clients []*coordinator.Coordinator
@@ -135,6 +140,7 @@ func TestVersion_RollingUpgradeAndRollbackKeepLeases(t *testing.T) {
 }
 
 func TestVersion_TwoApartIsRejected(t *testing.T) {
+	testutil.Integration(t)
 	for name, ahead := range map[string]struct{ members, client int }{"newer_client": {0, 2}, "newer_members": {2, 0}} {
 		runInBubble(t, name, func(t *testing.T) {
 			c := newVersionCluster(t, ahead.members)

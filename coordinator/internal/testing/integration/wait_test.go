@@ -45,6 +45,7 @@ func (d *deployment) cacheAnswers() {
 }
 
 func TestWait_ExcludesTimeBeforeBootstrap(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)

@@ -54,6 +54,7 @@ func (d *deployment) killListed() *harness.Node {
 }
 
 func TestWarnings_SharedZoneUntilSpareTakesOver(t *testing.T) {
+	testutil.Integration(t)
 	// The name of a Kubernetes node can be longer than the value of a label.
 	const domain = ".europe-west4-a.c.billing-production-123456.internal.example.com"
 	for _, storage := range []member.Storage{member.Ephemeral, member.Persistent} {
@@ -86,6 +87,7 @@ func TestWarnings_SharedZoneUntilSpareTakesOver(t *testing.T) {
 }
 
 func TestWarnings_DeadPodStaysListed(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var log testutil.Buffer
@@ -116,6 +118,7 @@ func TestWarnings_DeadPodStaysListed(t *testing.T) {
 }
 
 func TestWarnings_FailedSpareUntilItIsDeleted(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
@@ -135,6 +138,7 @@ func TestWarnings_FailedSpareUntilItIsDeleted(t *testing.T) {
 
 // Some deleted pod is in the DNS cache throughout the rollout, which replaces the members last.
 func TestWarnings_NoneInLongRollout(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const dnsCache = 30 * time.Second
@@ -160,6 +164,7 @@ func TestWarnings_NoneInLongRollout(t *testing.T) {
 }
 
 func TestWarnings_SoleMemberWithSpare(t *testing.T) {
+	testutil.Integration(t)
 	for _, storage := range []member.Storage{member.Ephemeral, member.Persistent} {
 		runInBubble(t, string(storage), func(t *testing.T) {
 			d := newDeployment(t)
@@ -176,6 +181,7 @@ func TestWarnings_SoleMemberWithSpare(t *testing.T) {
 func onVolume(cfg *member.Config) { cfg.Storage = member.Persistent }
 
 func TestWarnings_CommandAppliesSetting(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
 		first := d.create(1, onVolume, func(cfg *member.Config) { cfg.Size = 1 })[0]
@@ -209,6 +215,7 @@ func TestWarnings_CommandAppliesSetting(t *testing.T) {
 
 // Only one process finds the other cluster in its seeds, but an operator may ask any.
 func TestWarnings_SecondClusterIsUnsafeEverywhere(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)
 		old := d.create(4, onVolume)
@@ -234,6 +241,7 @@ func TestWarnings_SecondClusterIsUnsafeEverywhere(t *testing.T) {
 }
 
 func TestDiagnosis_FirstDeploymentIsStarting(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		var log testutil.Buffer
 		d := newDeployment(t)
@@ -248,6 +256,7 @@ func TestDiagnosis_FirstDeploymentIsStarting(t *testing.T) {
 
 // Of eight pods, two members are told to stop while the pods of a bad release still run.
 func TestSuccessor_StableSpareIsPreferred(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const preStop, lifetime = 10 * time.Second, 20 * time.Second

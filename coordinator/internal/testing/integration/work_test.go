@@ -9,12 +9,14 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 // A release unblocks more readers than one entry may grant, and a writer then contends with all of
 // them. Their releases do not fit in one entry either.
 func TestWork_ContinuesInLaterEntries(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		const readers = 2*statemachine.MaxEntryKeys/statemachine.MaxClaims + 1
 		c := harness.New(t, 3)
