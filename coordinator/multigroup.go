@@ -61,7 +61,9 @@ func (s *leaseState) startMulticall(parts []groupClaims, req session.Request) *c
 	later.FirstGroup = cmp.Or(req.FirstGroup, parts[0].group.id)
 	later.Tentative = true // see tentativeWait
 	if !req.Wait {
-		later.MaxWaiters = 0 // so that a rejection counts toward the hot keys
+		// A tentative request never queues. Zero tells the group that the caller will not repeat
+		// it, so a rejection counts toward the hot keys; see statemachine.Machine.OnAcquire.
+		later.MaxWaiters = 0
 	}
 
 	// Hold mu until all calls are submitted. Otherwise the answer to the first could withdraw a

@@ -25,7 +25,7 @@ const (
 // Diagnosis is the result of [Cluster.Diagnose]. The wording of its texts may change.
 type Diagnosis struct {
 	Health Health
-	// Problem is the most serious one that was found. It is empty if the cluster is healthy.
+	// Problem is the most serious problem that was found. It is empty if the cluster is healthy.
 	Problem string
 	// Effect says what follows from Problem, and NextStep what to do. They are empty if Problem
 	// says that itself.

@@ -19,11 +19,11 @@ func readmeSnippet(ctx context.Context, db *sql.DB) {
 	check(err)
 	defer c.Close()
 
-	keys := []string{"account/bob", "account/ada"}
+	keys := []string{"account/tom", "account/ann"}
 	err = c.DoAll(ctx, keys, func(ctx context.Context, leases *coordinator.LeaseSet) error {
 		// The guard commits this transaction, unless a later holder of either key has written.
 		return guard.Do(ctx, leases, func(ctx context.Context, tx *sql.Tx) error {
-			_, err := tx.ExecContext(ctx, `INSERT INTO entry VALUES ('bob', -100), ('ada', 100)`)
+			_, err := tx.ExecContext(ctx, `INSERT INTO entry VALUES ('tom', -100), ('ann', 100)`)
 			return err
 		})
 	})

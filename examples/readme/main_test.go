@@ -66,7 +66,7 @@ func TestReadme_SnippetWorks(t *testing.T) {
 	readmeSnippet(t.Context(), db)
 	readmeSnippet(t.Context(), db) // a new cluster, whose token must pass the fence
 	var cents, fences int
-	require.NoError(t, db.QueryRow("SELECT sum(cents) FROM entry WHERE account = 'ada'").Scan(&cents))
+	require.NoError(t, db.QueryRow("SELECT sum(cents) FROM entry WHERE account = 'ann'").Scan(&cents))
 	require.Equal(t, 200, cents)
 	require.NoError(t, db.QueryRow("SELECT count(*) FROM palisade_fence").Scan(&fences))
 	require.Equal(t, 2, fences)

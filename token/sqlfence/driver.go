@@ -85,7 +85,8 @@ type sqlTransaction struct {
 var errCommitNotSent = errors.New("not sent")
 
 func (t sqlTransaction) Commit(ctx context.Context) error {
-	// The write function may use another database. If it has ended the transaction, Commit says so.
+	// Undo a USE by the write function. errOtherDatabase means that this has worked. After
+	// sql.ErrTxDone, tx.Commit returns the same error.
 	err := t.tables.useDatabase(ctx, t.tx)
 	if err != nil && !errors.Is(err, errOtherDatabase) && !errors.Is(err, sql.ErrTxDone) {
 		return fmt.Errorf("%w: %w", errCommitNotSent, err)

@@ -137,7 +137,9 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // neither commit nor roll back. On MySQL it must not run DDL, which commits. It
 // runs again after a conflict, so it must have no other side effects. If it fails
 // or panics, the transaction is rolled back. If it selects another schema or database, the guard
-// goes on using the tables with which it began; see "Several schemas" in docs/fencing/sql.md.
+// goes on using the tables with which it began. On PostgreSQL, fn should do that only with SET
+// LOCAL. The guard does not see a plain SET that a later SET LOCAL has hidden, and a retry can then
+// write again; see "Several schemas" in docs/fencing/sql.md.
 //
 // Besides errors from fn, the database and ctx (including its cause), Do returns:
 //   - a [*token.StaleError] if the token is below the fence;

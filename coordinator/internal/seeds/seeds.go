@@ -38,8 +38,9 @@ const (
 	// dial.
 	unlistedDelay = time.Second
 	// ownLookupTimeout is how long a round waits for the name that the local node advertises. A
-	// slower lookup goes on, and a later round has its result. It must exceed the time after which
-	// netstream.Endpoint.LookupHost returns that previous result.
+	// slower lookup goes on, and a later round has its result. netstream.Endpoint.LookupHost waits
+	// briefly for a new result before it returns that one. If ownLookupTimeout were shorter than
+	// that wait, a node with a slow name server would never recognize its own address.
 	ownLookupTimeout = 500 * time.Millisecond
 	// maxAddresses limits the addresses that one round dials, and maxDials those that it dials at
 	// once.

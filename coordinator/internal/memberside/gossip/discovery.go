@@ -287,9 +287,10 @@ type series struct {
 //  3. Only its next round says that it may yield. By then the wait has ended, and both clusters
 //     grant the same keys.
 //
-// With the limit, a starved member may give up before it has read any answer, and so never find the
-// new cluster. Its questions still arrive. So they always say that it may yield if the limit is
-// shorter than the time that they may need. That affects only another cluster that is in its wait.
+// A starved member may reach the limit before it has read any answer, and so never find the new
+// cluster. The new cluster still receives the member's questions. So if the limit shortens the
+// member's timeout, the member sets MayYield in every question, and the new cluster goes on
+// waiting. MayYield has no effect on a cluster whose wait has ended.
 //
 // A lease can outlast the loss of the quorum by MaxTTL, and is renewed if the quorum returns during
 // the round. So the limit still applies for that long. After that, and in a process without a
