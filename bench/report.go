@@ -136,6 +136,7 @@ const fullLoad = 1_000_000
 // Each target guards a figure in docs, or compares with the previous build.
 var targets = slices.Concat([]target{
 	{text: "own-1: throughput / previous build", value: rate("own-1", palisade), by: rate("own-1", "previous"), limit: 0.9, atLeast: true},
+	{text: "own-16: throughput / previous build", value: rate("own-16", palisade), by: rate("own-16", "previous"), limit: 0.9, atLeast: true},
 	{text: "own-256: throughput / previous build", value: rate("own-256", palisade), by: rate("own-256", "previous"), limit: 0.9, atLeast: true},
 	{text: "leader: failover / previous build", value: failover("leader", palisade), by: failover("leader", "previous"), limit: 1.1},
 	{text: "frozen: failover / previous build", value: failover("frozen", palisade), by: failover("frozen", "previous"), limit: 1.1},
@@ -192,9 +193,16 @@ func busyTargets() []target {
 	var list []target
 	for _, w := range suite.BusyWorkloads() {
 		list = append(list, target{text: w.Name + ": leases lost", value: series{w.Name, palisade, suite.LeasesLost}, limit: 0})
-		if !w.Optional {
-			etcd := series{w.Name, "etcd", suite.AcquireP50}
-			list = append(list, target{text: w.Name + ": acquire p50 / etcd", value: latency(w.Name), by: etcd, limit: 1.5})
+		ratio := func(m suite.Metric, system string, limit float64) target {
+			text := fmt.Sprintf("%s: %s / %s", w.Name, m.Name, system)
+			return target{text: text, value: series{w.Name, palisade, m}, by: series{w.Name, system, m}, limit: limit}
+		}
+		switch {
+		case w.Optional:
+		case w.Saturated:
+			list = append(list, ratio(suite.AcquireP50, "etcd", 1.5), ratio(suite.AcquireP50, "previous", 1.1))
+		default:
+			list = append(list, ratio(suite.AcquireP50, "etcd", 1.4), ratio(suite.RequestP99, "etcd", 1.15))
 		}
 	}
 	return list

@@ -78,6 +78,7 @@ func (b busy) workload(name, activity string) Workload {
 		Systems:     []string{"palisade", "clients", "etcd"},
 		Exclusive:   true,
 		Optional:    b.goroutines > manyGoroutines || b.holdOnly || b.intermittent,
+		Saturated:   b.goroutines > 0,
 		Measure:     b.measure,
 	}
 }

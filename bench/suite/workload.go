@@ -40,6 +40,8 @@ type Workload struct {
 	Exclusive bool
 	// Optional workloads run only if they are selected by their full name.
 	Optional bool
+	// Saturated is set for the busy workloads whose goroutines keep all processors in use.
+	Saturated bool
 	// Measure runs the workload. It returns an *UnsupportedError if the cluster
 	// lacks a required capability.
 	Measure func(context.Context, Trial) (Values, error)
