@@ -138,7 +138,7 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // runs again after a conflict, so it must have no other side effects. If it fails
 // or panics, the transaction is rolled back. If it selects another schema or database, the guard
 // goes on using the tables with which it began. On PostgreSQL, fn should do that only with SET
-// LOCAL. The guard does not see a plain SET that a later SET LOCAL has hidden, and a retry can then
+// LOCAL. If fn mixes SET and SET LOCAL, the guard can miss the change, and a retry can then
 // write again; see "Several schemas" in docs/fencing/sql.md.
 //
 // Besides errors from fn, the database and ctx (including its cause), Do returns:
