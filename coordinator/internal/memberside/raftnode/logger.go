@@ -7,6 +7,7 @@ import (
 	"log"
 	"log/slog"
 	"os"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -186,19 +187,44 @@ func resetStandardLogger() {
 	if log.Flags() == 0 {
 		log.SetFlags(log.LstdFlags)
 	}
-	if !writesToStandardLogger(slog.Default().Handler()) {
+	if !hasInitialHandler(reflect.ValueOf(slog.Default().Handler()), maxHandlerDepth) {
 		slog.SetDefault(slog.Default()) // redirects the standard logger again
 	}
 }
 
-// writesToStandardLogger reports whether h is the initial handler of slog, or has it in a field.
-// The standard logger must not be redirected to such a handler:
+// maxHandlerDepth ends the search in a handler that refers to itself. A wrapper takes three levels.
+const maxHandlerDepth = 24
+
+// hasInitialHandler reports whether v is the initial handler of slog, or wraps it. That handler
+// writes to the standard logger, which therefore must not be redirected to v:
 //
 //  1. A program wraps the initial handler, for example to change its level, and calls
-//     slog.SetDefault. It then calls log.SetOutput, as https://go.dev/issue/61892 requires.
+//     slog.SetDefault. It then calls log.SetOutput, as https://go.dev/issue/61892 advises.
 //  2. resetStandardLogger repeats only the first call.
 //  3. The standard logger locks its mutex and calls the handler, which calls the standard logger.
 //     The program hangs at its first message.
-func writesToStandardLogger(h slog.Handler) bool {
-	return strings.Contains(fmt.Sprintf("%#v", h), "slog.defaultHandler")
+//
+// It reads only the fields that hold handlers, because another goroutine may be writing the others.
+func hasInitialHandler(v reflect.Value, depth int) bool {
+	if depth == 0 || !v.IsValid() {
+		return false
+	}
+	if v.Type().String() == "*slog.defaultHandler" {
+		return true
+	}
+	handler := reflect.TypeFor[slog.Handler]()
+	var parts []reflect.Value
+	switch kind := v.Kind(); {
+	case kind == reflect.Struct:
+		for i := range v.NumField() {
+			parts = append(parts, v.Field(i))
+		}
+	case kind == reflect.Slice && v.Type().Elem().Implements(handler):
+		for i := range v.Len() {
+			parts = append(parts, v.Index(i))
+		}
+	case (kind == reflect.Pointer || kind == reflect.Interface) && v.Type().Implements(handler):
+		parts = append(parts, v.Elem())
+	}
+	return slices.ContainsFunc(parts, func(part reflect.Value) bool { return hasInitialHandler(part, depth-1) })
 }

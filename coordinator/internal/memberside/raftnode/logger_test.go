@@ -134,6 +134,12 @@ type levelHandler struct {
 
 func (h *levelHandler) Enabled(_ context.Context, level slog.Level) bool { return level >= h.level }
 
+// multiHandler has the fields of a handler that passes records to several others.
+type multiHandler struct {
+	slog.Handler
+	others []slog.Handler
+}
+
 // The job "consumer" checks this with the order of initialization of a real program.
 func TestStandardLogger_KeepsProgramSettings(t *testing.T) {
 	initial := slog.Default()
@@ -153,14 +159,18 @@ func TestStandardLogger_KeepsProgramSettings(t *testing.T) {
 	require.Equal(t, log.Lshortfile, log.Flags())
 
 	var out bytes.Buffer
-	slog.SetDefault(slog.New(slog.NewJSONHandler(&out, nil)))
+	slog.SetDefault(slog.New(&levelHandler{slog.NewJSONHandler(&out, nil), slog.LevelInfo}))
 	redirect()
 	resetStandardLogger()
 	log.Print("hello")
 	require.Contains(t, out.String(), `"msg":"hello"`)
 
-	slog.SetDefault(slog.New(&levelHandler{initial.Handler(), slog.LevelDebug}))
-	redirect()
-	resetStandardLogger()
-	require.True(t, log.Writer() == initialStderr, "the standard logger would call itself")
+	once := &levelHandler{initial.Handler(), slog.LevelDebug}
+	twice := &levelHandler{once, slog.LevelDebug}
+	for _, h := range []slog.Handler{once, twice, multiHandler{slog.DiscardHandler, []slog.Handler{twice}}} {
+		slog.SetDefault(slog.New(h))
+		redirect()
+		resetStandardLogger()
+		require.True(t, log.Writer() == initialStderr, "the standard logger would call itself through %#v", h)
+	}
 }
