@@ -5,7 +5,7 @@ go 1.25.0
 replace github.com/palisade-go/palisade => ../../..
 
 require (
-	github.com/jackc/pgx/v5 v5.9.2
+	github.com/jackc/pgx/v5 v5.9.2 // fixes GO-2026-5004
 	github.com/palisade-go/palisade v0.0.0-00010101000000-000000000000
 )
 
