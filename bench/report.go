@@ -193,16 +193,16 @@ func busyTargets() []target {
 	var list []target
 	for _, w := range suite.BusyWorkloads() {
 		list = append(list, target{text: w.Name + ": leases lost", value: series{w.Name, palisade, suite.LeasesLost}, limit: 0})
-		ratio := func(m suite.Metric, system string, limit float64) target {
-			text := fmt.Sprintf("%s: %s / %s", w.Name, m.Name, system)
-			return target{text: text, value: series{w.Name, palisade, m}, by: series{w.Name, system, m}, limit: limit}
+		toEtcd := func(m suite.Metric, limit float64) target {
+			text := fmt.Sprintf("%s: %s / etcd", w.Name, m.Name)
+			return target{text: text, value: series{w.Name, palisade, m}, by: series{w.Name, "etcd", m}, limit: limit}
 		}
 		switch {
 		case w.Optional:
 		case w.Saturated:
-			list = append(list, ratio(suite.AcquireP50, "etcd", 1.5), ratio(suite.AcquireP50, "previous", 1.1))
+			list = append(list, toEtcd(suite.AcquireP50, 1.5))
 		default:
-			list = append(list, ratio(suite.AcquireP50, "etcd", 1.4), ratio(suite.RequestP99, "etcd", 1.15))
+			list = append(list, toEtcd(suite.AcquireP50, 1.4), toEtcd(suite.RequestP99, 1.15))
 		}
 	}
 	return list

@@ -14,9 +14,9 @@ import "github.com/cockroachdb/pebble/v2/vfs"
 // all are in use, it waits for a turn in the run queue, and the commit waits too. The caller
 // therefore decides for each sync.
 
-// NewLogFS returns a file system like [PrivateFS]. SyncData on a file that it has opened for writing
-// frees the Go processor if freeProcessor returns true and the system is 64-bit Linux. It calls the
-// kernel directly, so every other wrapper must be above this file system.
+// NewLogFS returns a file system like [PrivateFS]. On Linux with amd64 or arm64, SyncData on a file
+// that it has opened for writing frees the Go processor if freeProcessor returns true. It then
+// calls the kernel directly, so every other wrapper must be above this file system.
 //
 // It is a variable so that the benchmarks can add such a wrapper.
 var NewLogFS = func(freeProcessor func() bool) vfs.FS { return logFS{PrivateFS, freeProcessor} }

@@ -29,8 +29,9 @@ func syncWithoutProcessor(file vfs.File) error {
 	return nil
 }
 
-// blockingFdatasync has the same form as syscall.Syscall6. Between the two calls of the runtime, the
-// goroutine has no processor. It must not allocate, grow its stack or call the race detector there.
+// blockingFdatasync has the same form as syscall.Syscall6. Between the two calls of the runtime,
+// the goroutine has no processor. It must not allocate, grow its stack or call the race detector
+// there.
 //
 //go:nosplit
 //go:norace

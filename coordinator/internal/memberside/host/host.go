@@ -127,9 +127,9 @@ func (cfg *Config) fileSystems() FileSystems {
 	return cfg.Env.FileSystems.(FileSystems)
 }
 
-// syncFreesProcessor reports whether a sync of the log should free its Go processor. In a saturated
-// process, each sync would then be followed by a whole scheduling delay. With 32 computing
-// goroutines, that doubled the time of an acquire.
+// syncFreesProcessor reports whether a sync of the log should free its Go processor. It should not
+// if the process is saturated. After each sync, the goroutine would wait a whole scheduling delay
+// for a processor. With 32 computing goroutines, that doubled the time of an acquire.
 func (cfg *Config) syncFreesProcessor() bool { return !cfg.Env.Scheduling.Saturated() }
 
 // Host runs the local replicas. It implements protocol.Host.

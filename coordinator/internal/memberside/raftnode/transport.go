@@ -42,7 +42,7 @@ func (c Config) sendFrame(stream *netstream.Stream, address, service string, fra
 
 // shouldPoll reports whether to poll the streams from peers; see netstream.Stream.PollWhile. A
 // commit takes up to four messages, and each would otherwise wait for a whole scheduling delay.
-// Polling from a delay of 2 ms got applications that were 50% or 70% busy their locks no sooner.
+// A limit of 2 ms did not shorten an acquire in applications that were 50% or 70% busy.
 func (c Config) shouldPoll() bool { return c.Scheduling.Saturated() }
 
 // raftTransport implements Dragonboat's transport on a Network. It is also its own
