@@ -6,8 +6,8 @@ import "github.com/cockroachdb/pebble/v2/vfs"
 // blocks. That can take 10 ms, which is longer than most syncs:
 //
 //  1. An application has two processors, and its requests keep them 70% busy.
-//  2. Its member syncs the log many times a second, for 2 ms each. Meanwhile the application has one
-//     processor, although the sync needs no CPU.
+//  2. Its member syncs the log many times a second, for 2 ms each. Meanwhile the application has
+//     one processor, although the sync needs no CPU.
 //  3. The application's requests wait in the run queue, and so do the member's messages.
 //
 // So a sync of the log can free its processor first. Afterwards its goroutine needs one again. If
