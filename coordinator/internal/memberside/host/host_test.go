@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/memberside/raftdir"
@@ -337,5 +338,20 @@ func TestWaitHandover_EndsOnceClusterIsLost(t *testing.T) {
 		cl.stop(2)
 		require.False(t, mayExit(0), "the others may return")
 		require.True(t, mayExit(time.Second))
+	})
+}
+
+func TestSync_KeepsProcessorWhileSaturated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hasProcessor := make(chan struct{})
+		defer close(hasProcessor)
+		monitor := clock.NewSchedulingMonitor(func() { <-hasProcessor })
+		cfg := Config{Env: hooks.Env{Scheduling: monitor}}
+
+		require.True(t, cfg.syncFreesProcessor(), "before any delay") // begins a measurement
+		time.Sleep(clock.SaturationDelay)
+		require.True(t, cfg.syncFreesProcessor(), "after the time slice of one other goroutine")
+		time.Sleep(time.Millisecond)
+		require.False(t, cfg.syncFreesProcessor(), "behind several goroutines")
 	})
 }
