@@ -166,14 +166,14 @@ func (l dragonboatLogger) emit(level slog.Level, text string, suppressed int) {
 	}
 }
 
-// Dragonboat's logging library redirects the standard logger and clears its flags and prefix during
-// package initialization. This init runs later. The packages that import this one, including main,
-// are initialized after it, but Go may initialize the program's other packages at any point.
-func init() { restoreStandardLogger() }
+// Dragonboat's logging library, capnslog, redirects the standard logger and clears its flags and
+// prefix during package initialization. This init runs later. The packages that import this one,
+// including main, are initialized after it, but Go may initialize any other package earlier.
+func init() { resetIfRedirected() }
 
-// restoreStandardLogger resets the standard logger, unless the program has set its output since
+// resetIfRedirected resets the standard logger, unless the program has set its output since
 // Dragonboat did.
-func restoreStandardLogger() {
+func resetIfRedirected() {
 	if fmt.Sprintf("%T", log.Writer()) == "capnslog.packageWriter" {
 		resetStandardLogger()
 	}
@@ -184,34 +184,46 @@ func restoreStandardLogger() {
 // SetFlags or SetPrefix before Dragonboat did, those values are lost.
 func resetStandardLogger() {
 	log.SetOutput(os.Stderr)
-	if log.Flags() == 0 {
+	if log.Flags() == 0 { // as Dragonboat left them
 		log.SetFlags(log.LstdFlags)
 	}
-	if !hasInitialHandler(reflect.ValueOf(slog.Default().Handler()), maxHandlerDepth) {
+	if !wrapsInitialHandler(slog.Default().Handler()) {
 		slog.SetDefault(slog.Default()) // redirects the standard logger again
 	}
 }
 
-// maxHandlerDepth ends the search in a handler that refers to itself. A wrapper takes three levels.
-const maxHandlerDepth = 24
+// maxSearchedValues ends the search in a handler that refers to itself. A wrapper takes about five.
+const maxSearchedValues = 1000
 
-// hasInitialHandler reports whether v is the initial handler of slog, or wraps it. That handler
-// writes to the standard logger, which therefore must not be redirected to v:
+// wrapsInitialHandler reports whether h is, or contains, the handler that slog has before any call
+// of SetDefault. That handler writes to the standard logger, which therefore must not write to h:
 //
-//  1. A program wraps the initial handler, for example to change its level, and calls
-//     slog.SetDefault. It then calls log.SetOutput, as https://go.dev/issue/61892 advises.
-//  2. resetStandardLogger repeats only the first call.
-//  3. The standard logger locks its mutex and calls the handler, which calls the standard logger.
+//  1. A program wraps the initial handler, for example to change its level. It calls
+//     slog.SetDefault, which redirects the standard logger to the wrapper.
+//  2. The program undoes that with log.SetOutput, as https://go.dev/issue/61892 advises.
+//  3. Dragonboat overwrites that output, and resetStandardLogger repeats slog.SetDefault.
+//  4. The standard logger locks its mutex and calls the wrapper, which calls the standard logger.
 //     The program hangs at its first message.
 //
-// It reads only the fields that hold handlers, because another goroutine may be writing the others.
-func hasInitialHandler(v reflect.Value, depth int) bool {
-	if depth == 0 || !v.IsValid() {
-		return false
+// The search follows only fields that are handlers or slices of them, so it misses one in a closure
+// or a map. docs/operations.md therefore asks for steps 1 and 2 in main, which runs after step 3.
+func wrapsInitialHandler(h slog.Handler) bool {
+	values := []reflect.Value{reflect.ValueOf(h)}
+	for i := 0; i < len(values) && i < maxSearchedValues; i++ {
+		if !values[i].IsValid() {
+			continue // a nil pointer or interface led here
+		}
+		if values[i].Type().String() == "*slog.defaultHandler" {
+			return true
+		}
+		values = append(values, handlerParts(values[i])...)
 	}
-	if v.Type().String() == "*slog.defaultHandler" {
-		return true
-	}
+	return false
+}
+
+// handlerParts returns the values in v that may hold a handler. It reads only pointers, interfaces
+// and slices of handlers. Those rarely change, but another goroutine may be writing other fields.
+func handlerParts(v reflect.Value) []reflect.Value {
 	handler := reflect.TypeFor[slog.Handler]()
 	var parts []reflect.Value
 	switch kind := v.Kind(); {
@@ -226,5 +238,5 @@ func hasInitialHandler(v reflect.Value, depth int) bool {
 	case (kind == reflect.Pointer || kind == reflect.Interface) && v.Type().Implements(handler):
 		parts = append(parts, v.Elem())
 	}
-	return slices.ContainsFunc(parts, func(part reflect.Value) bool { return hasInitialHandler(part, depth-1) })
+	return parts
 }

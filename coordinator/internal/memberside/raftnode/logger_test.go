@@ -121,7 +121,7 @@ func TestStandardLogger_KeepsCustomOutput(t *testing.T) {
 		log.SetOutput(initialStderr)
 		log.SetFlags(log.LstdFlags)
 	})
-	restoreStandardLogger()
+	resetIfRedirected()
 	require.Same(t, &out, log.Writer())
 	require.Equal(t, log.Lmicroseconds, log.Flags())
 }
@@ -140,7 +140,8 @@ type multiHandler struct {
 	others []slog.Handler
 }
 
-// The job "consumer" checks this with the order of initialization of a real program.
+// The CI job "consumer" checks this with the order of initialization of a real program; see
+// internal/repotest/testdata/logs.
 func TestStandardLogger_KeepsProgramSettings(t *testing.T) {
 	initial := slog.Default()
 	t.Cleanup(func() {
@@ -159,15 +160,26 @@ func TestStandardLogger_KeepsProgramSettings(t *testing.T) {
 	require.Equal(t, log.Lshortfile, log.Flags())
 
 	var out bytes.Buffer
-	slog.SetDefault(slog.New(&levelHandler{slog.NewJSONHandler(&out, nil), slog.LevelInfo}))
-	redirect()
-	resetStandardLogger()
-	log.Print("hello")
-	require.Contains(t, out.String(), `"msg":"hello"`)
+	wrapper := &levelHandler{slog.NewJSONHandler(&out, nil), slog.LevelInfo}
+	cycle := &multiHandler{Handler: wrapper}
+	for range 100 {
+		cycle.others = append(cycle.others, &multiHandler{Handler: cycle}, nil)
+	}
+	for _, h := range []slog.Handler{wrapper, cycle} {
+		out.Reset()
+		slog.SetDefault(slog.New(h))
+		redirect()
+		resetStandardLogger()
+		log.Print("hello")
+		require.Contains(t, out.String(), `"msg":"hello"`)
+	}
 
 	once := &levelHandler{initial.Handler(), slog.LevelDebug}
-	twice := &levelHandler{once, slog.LevelDebug}
-	for _, h := range []slog.Handler{once, twice, multiHandler{slog.DiscardHandler, []slog.Handler{twice}}} {
+	deep := once
+	for range 20 {
+		deep = &levelHandler{deep, slog.LevelDebug}
+	}
+	for _, h := range []slog.Handler{once, deep, multiHandler{slog.DiscardHandler, []slog.Handler{once}}} {
 		slog.SetDefault(slog.New(h))
 		redirect()
 		resetStandardLogger()
