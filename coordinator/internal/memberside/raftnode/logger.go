@@ -7,7 +7,6 @@ import (
 	"log"
 	"log/slog"
 	"os"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -179,64 +178,28 @@ func resetIfRedirected() {
 	}
 }
 
-// resetStandardLogger sends the standard logger's output to the default handler of slog if the
-// program has set one, and otherwise to standard error. If the program called log.SetOutput,
-// SetFlags or SetPrefix before Dragonboat did, those values are lost.
+// resetStandardLogger sends the standard logger's output to the default handler of slog if that is
+// slog's JSON or text handler, and otherwise to standard error. If the program called
+// log.SetOutput, SetFlags or SetPrefix before Dragonboat did, those values are lost.
+//
+// Any other handler may itself write to the standard logger, which therefore must not write to it:
+//
+//  1. A program's handler passes its records to slog's initial handler, which writes to the
+//     standard logger. The program calls slog.SetDefault, which redirects the standard logger to
+//     the program's handler.
+//  2. The program undoes that with log.SetOutput, as https://go.dev/issue/61892 advises.
+//  3. Dragonboat overwrites that output. Suppose that this function then repeats slog.SetDefault.
+//  4. The standard logger locks its mutex and calls the handler, which calls the standard logger.
+//     The program hangs at its first message.
+//
+// docs/operations.md therefore asks programs to set other handlers in main, which runs later.
 func resetStandardLogger() {
 	log.SetOutput(os.Stderr)
 	if log.Flags() == 0 { // as Dragonboat left them
 		log.SetFlags(log.LstdFlags)
 	}
-	if !wrapsInitialHandler(slog.Default().Handler()) {
+	switch slog.Default().Handler().(type) {
+	case *slog.JSONHandler, *slog.TextHandler:
 		slog.SetDefault(slog.Default()) // redirects the standard logger again
 	}
-}
-
-// maxSearchedValues ends the search in a handler that refers to itself. A wrapper takes about five.
-const maxSearchedValues = 1000
-
-// wrapsInitialHandler reports whether h is, or contains, the handler that slog has before any call
-// of SetDefault. That handler writes to the standard logger, which therefore must not write to h:
-//
-//  1. A program wraps the initial handler, for example to change its level. It calls
-//     slog.SetDefault, which redirects the standard logger to the wrapper.
-//  2. The program undoes that with log.SetOutput, as https://go.dev/issue/61892 advises.
-//  3. Dragonboat overwrites that output, and resetStandardLogger repeats slog.SetDefault.
-//  4. The standard logger locks its mutex and calls the wrapper, which calls the standard logger.
-//     The program hangs at its first message.
-//
-// The search follows only fields that are handlers or slices of them, so it misses one in a closure
-// or a map. docs/operations.md therefore asks for steps 1 and 2 in main, which runs after step 3.
-func wrapsInitialHandler(h slog.Handler) bool {
-	values := []reflect.Value{reflect.ValueOf(h)}
-	for i := 0; i < len(values) && i < maxSearchedValues; i++ {
-		if !values[i].IsValid() {
-			continue // a nil pointer or interface led here
-		}
-		if values[i].Type().String() == "*slog.defaultHandler" {
-			return true
-		}
-		values = append(values, handlerParts(values[i])...)
-	}
-	return false
-}
-
-// handlerParts returns the values in v that may hold a handler. It reads only pointers, interfaces
-// and slices of handlers. Those rarely change, but another goroutine may be writing other fields.
-func handlerParts(v reflect.Value) []reflect.Value {
-	handler := reflect.TypeFor[slog.Handler]()
-	var parts []reflect.Value
-	switch kind := v.Kind(); {
-	case kind == reflect.Struct:
-		for i := range v.NumField() {
-			parts = append(parts, v.Field(i))
-		}
-	case kind == reflect.Slice && v.Type().Elem().Implements(handler):
-		for i := range v.Len() {
-			parts = append(parts, v.Index(i))
-		}
-	case (kind == reflect.Pointer || kind == reflect.Interface) && v.Type().Implements(handler):
-		parts = append(parts, v.Elem())
-	}
-	return parts
 }

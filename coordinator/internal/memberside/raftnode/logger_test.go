@@ -106,6 +106,9 @@ func TestDragonboatLogger(t *testing.T) {
 // initialStderr is os.Stderr before the testing package replaces it for go test -json.
 var initialStderr = os.Stderr
 
+// initialLogger is the default logger of slog before any test replaces it.
+var initialLogger = slog.Default()
+
 // Linking Dragonboat must not change the standard logger.
 func TestStandardLogger_Restored(t *testing.T) {
 	require.Same(t, initialStderr, log.Writer())
@@ -126,63 +129,60 @@ func TestStandardLogger_KeepsCustomOutput(t *testing.T) {
 	require.Equal(t, log.Lmicroseconds, log.Flags())
 }
 
-// levelHandler wraps a handler, like the example in the documentation of slog.
-type levelHandler struct {
-	slog.Handler
-	level slog.Level
+// redirectLikeDragonboat changes the standard logger as the initialization of Dragonboat does. When
+// the test ends, the standard logger and the default logger of slog are restored.
+func redirectLikeDragonboat(t *testing.T) {
+	log.SetOutput(io.Discard)
+	log.SetFlags(0)
+	t.Cleanup(func() {
+		slog.SetDefault(initialLogger)
+		log.SetOutput(initialStderr)
+		log.SetFlags(log.LstdFlags)
+	})
 }
 
-func (h *levelHandler) Enabled(_ context.Context, level slog.Level) bool { return level >= h.level }
-
-// multiHandler has the fields of a handler that passes records to several others.
-type multiHandler struct {
-	slog.Handler
-	others []slog.Handler
+func TestStandardLogger_KeepsCustomFlags(t *testing.T) {
+	redirectLikeDragonboat(t)
+	log.SetFlags(log.Lshortfile)
+	resetStandardLogger()
+	require.Equal(t, log.Lshortfile, log.Flags())
 }
 
 // The CI job "consumer" checks this with the order of initialization of a real program; see
 // internal/repotest/testdata/logs.
-func TestStandardLogger_KeepsProgramSettings(t *testing.T) {
-	initial := slog.Default()
-	t.Cleanup(func() {
-		slog.SetDefault(initial)
-		log.SetOutput(initialStderr)
-		log.SetFlags(log.LstdFlags)
-	})
-	redirect := func() { // as Dragonboat does
-		log.SetOutput(io.Discard)
-		log.SetFlags(0)
-	}
-
-	redirect()
-	log.SetFlags(log.Lshortfile)
-	resetStandardLogger()
-	require.Equal(t, log.Lshortfile, log.Flags())
-
+func TestStandardLogger_FollowsJSONAndTextHandlers(t *testing.T) {
 	var out bytes.Buffer
-	wrapper := &levelHandler{slog.NewJSONHandler(&out, nil), slog.LevelInfo}
-	cycle := &multiHandler{Handler: wrapper}
-	for range 100 {
-		cycle.others = append(cycle.others, &multiHandler{Handler: cycle}, nil)
-	}
-	for _, h := range []slog.Handler{wrapper, cycle} {
-		out.Reset()
-		slog.SetDefault(slog.New(h))
-		redirect()
+	for want, handler := range map[string]slog.Handler{
+		`"msg":"hello"`: slog.NewJSONHandler(&out, nil),
+		"msg=hello":     slog.NewTextHandler(&out, nil).WithAttrs([]slog.Attr{slog.Int("pid", 1)}),
+	} {
+		slog.SetDefault(slog.New(handler))
+		redirectLikeDragonboat(t)
 		resetStandardLogger()
 		log.Print("hello")
-		require.Contains(t, out.String(), `"msg":"hello"`)
+		require.Contains(t, out.String(), want)
 	}
+}
 
-	once := &levelHandler{initial.Handler(), slog.LevelDebug}
-	deep := once
-	for range 20 {
-		deep = &levelHandler{deep, slog.LevelDebug}
-	}
-	for _, h := range []slog.Handler{once, deep, multiHandler{slog.DiscardHandler, []slog.Handler{once}}} {
-		slog.SetDefault(slog.New(h))
-		redirect()
-		resetStandardLogger()
-		require.True(t, log.Writer() == initialStderr, "the standard logger would call itself through %#v", h)
-	}
+// forwardingHandler passes its records to a logger that it keeps in a field.
+type forwardingHandler struct {
+	slog.Handler
+	next *slog.Logger
+}
+
+func (h forwardingHandler) Handle(ctx context.Context, record slog.Record) error {
+	return h.next.Handler().Handle(ctx, record)
+}
+
+// The test examines the standard logger's output instead of logging a message, which would hang
+// if that output were the handler.
+func TestStandardLogger_DoesNotFollowOtherHandlers(t *testing.T) {
+	// These are the calls of a program's init function that runs before Dragonboat's.
+	handler := forwardingHandler{Handler: slog.NewTextHandler(io.Discard, nil), next: slog.Default()}
+	slog.SetDefault(slog.New(handler))
+	log.SetOutput(os.Stderr)
+
+	redirectLikeDragonboat(t)
+	resetStandardLogger()
+	require.Same(t, os.Stderr, log.Writer(), "the standard logger would call itself")
 }
