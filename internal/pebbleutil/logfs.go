@@ -18,7 +18,8 @@ import "github.com/cockroachdb/pebble/v2/vfs"
 // that it has opened for writing frees the Go processor if freeProcessor returns true. It then
 // calls the kernel directly, so every other wrapper must be above this file system.
 //
-// It is a variable so that the benchmarks can add such a wrapper.
+// It is a variable so that the benchmarks can add such a wrapper, and tests can replace
+// freeProcessor.
 var NewLogFS = func(freeProcessor func() bool) vfs.FS { return logFS{PrivateFS, freeProcessor} }
 
 type logFS struct {

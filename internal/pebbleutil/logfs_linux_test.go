@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 )
 
@@ -27,4 +28,20 @@ func TestLogFS_SyncReturnsErrorOfKernel(t *testing.T) {
 		require.ErrorIs(t, pipe.SyncData(), syscall.EINVAL)
 		require.NoError(t, pipe.Close())
 	}
+}
+
+// Package durability cannot tell SyncData from SyncTo. Its files are on tmpfs, where both are a
+// full sync. On ext4, SyncTo only starts to write the data.
+func TestLogFS_KeptProcessorUsesSyncData(t *testing.T) {
+	failSyncData := errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileSyncData {
+			return syscall.EIO
+		}
+		return nil
+	})
+	fs := logFS{FS: errorfs.Wrap(vfs.NewMem(), failSyncData), freeProcessor: func() bool { return false }}
+	file, err := fs.Create("file", vfs.WriteCategoryUnspecified)
+	require.NoError(t, err)
+	require.ErrorIs(t, file.SyncData(), syscall.EIO)
+	require.NoError(t, file.Close())
 }

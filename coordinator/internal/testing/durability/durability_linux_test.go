@@ -17,11 +17,13 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -79,8 +81,41 @@ const (
 	noteClosed  = "closed"
 )
 
+// A syncPath is one of the two ways in which a member syncs its log; see pebbleutil.NewLogFS.
+type syncPath string
+
+const (
+	freesProcessor syncPath = "frees processor"
+	keepsProcessor syncPath = "keeps processor" // as in a saturated process
+)
+
+// onBothSyncPaths runs test as a parallel subtest for each syncPath.
+func onBothSyncPaths(t *testing.T, test func(*testing.T, syncPath)) {
+	for _, path := range []syncPath{freesProcessor, keepsProcessor} {
+		t.Run(string(path), func(t *testing.T) {
+			t.Parallel()
+			test(t, path)
+		})
+	}
+}
+
+// force makes every sync of a log in this process take the path, whatever the load on the machine.
+// It returns the number of syncs that have done so.
+func (p syncPath) force() *atomic.Int64 {
+	var syncs atomic.Int64
+	newLogFS := pebbleutil.NewLogFS
+	pebbleutil.NewLogFS = func(func() bool) vfs.FS {
+		return newLogFS(func() bool {
+			syncs.Add(1)
+			return p == freesProcessor
+		})
+	}
+	return &syncs
+}
+
 type traceConfig struct {
 	Nodes         int
+	SyncPath      syncPath
 	Root, Journal string
 	Fault         syscallfault.Fault
 }
@@ -100,6 +135,7 @@ func runChild(config string) error {
 	if err != nil {
 		return err
 	}
+	syncs := cfg.SyncPath.force()
 	// On the slower disk, the nodes write their logs in the background.
 	for _, writeDelay := range [tracedStarts]time.Duration{0, 2 * time.Millisecond} {
 		err := withNodes(slices.Repeat([]string{cfg.Root}, cfg.Nodes), writeDelay, func(nodes []*testcluster.Process) error {
@@ -108,6 +144,9 @@ func runChild(config string) error {
 		if err != nil {
 			tracer.Note("%s %v", noteError, err)
 			break
+		}
+		if n := syncs.Swap(0); n < tracedGrants {
+			return fmt.Errorf("only %d syncs took the path %q, for %d grants", n, cfg.SyncPath, tracedGrants)
 		}
 		tracer.Note(noteClosed)
 	}
@@ -194,11 +233,11 @@ type trace struct {
 
 // runTraced runs the traced workload in a child, which must not crash. Unless the fault was
 // injected, it requires the workload to complete.
-func runTraced(t *testing.T, nodes int, fault syscallfault.Fault) trace {
+func runTraced(t *testing.T, nodes int, path syncPath, fault syscallfault.Fault) trace {
 	t.Helper()
 	dir := testutil.MemoryTempDir(t)
 	defer os.RemoveAll(dir) // a sweep runs many times within one test
-	cfg := traceConfig{nodes, filepath.Join(dir, "root"), filepath.Join(dir, "journal"), fault}
+	cfg := traceConfig{nodes, path, filepath.Join(dir, "root"), filepath.Join(dir, "journal"), fault}
 	require.NoError(t, os.Mkdir(cfg.Root, 0o700))
 	config, err := json.Marshal(cfg)
 	require.NoError(t, err)
@@ -346,6 +385,10 @@ func compareReplicas(nodes []*testcluster.Process) error {
 func TestPowerLoss_KeepsAcknowledgedState(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
+	onBothSyncPaths(t, testKeepsAcknowledgedState)
+}
+
+func testKeepsAcknowledgedState(t *testing.T, path syncPath) {
 	for _, tc := range []struct {
 		name           string
 		nodes, samples int
@@ -358,7 +401,7 @@ func TestPowerLoss_KeepsAcknowledgedState(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
 			rng := newRand(t)
-			journal := runTraced(t, tc.nodes, syscallfault.Fault{}).journal
+			journal := runTraced(t, tc.nodes, path, syscallfault.Fault{}).journal
 			stride := testutil.ByTier(0, 1+len(journal)/tc.samples, 1)
 			r, next, losses := newReplay(t), rng.IntN(stride), 0
 			for i, op := range journal {
@@ -389,10 +432,14 @@ func TestPowerLoss_KeepsAcknowledgedState(t *testing.T) {
 func TestPowerLoss_TornRecord(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
+	onBothSyncPaths(t, testTornRecord)
+}
+
+func testTornRecord(t *testing.T, path syncPath) {
 	rng := newRand(t)
 	r := newReplay(t)
 	losses := 0
-	for i, op := range runTraced(t, 1, syscallfault.Fault{}).journal {
+	for i, op := range runTraced(t, 1, path, syscallfault.Fault{}).journal {
 		hasRecords := filepath.Ext(op.Path) == ".log" || strings.HasPrefix(filepath.Base(op.Path), "MANIFEST-")
 		if hasRecords && r.image.Persists(op) {
 			r.requireRecovery(rng, fmt.Sprintf("before operation %d (%v)", i, op), syscallfault.Torn)
@@ -412,7 +459,7 @@ func TestSyscallFault_ReportedAndRecoverable(t *testing.T) {
 	for name, persistent := range map[string]bool{"once": false, "persistent": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			result := sweepFaults(t, 12, syscallfault.Fault{Persistent: persistent})
+			result := sweepFaults(t, 12, freesProcessor, syscallfault.Fault{Persistent: persistent})
 			require.Positive(t, result.errors)
 		})
 	}
@@ -423,14 +470,47 @@ func TestSyscallFault_ReportedAndRecoverable(t *testing.T) {
 func TestSyscallFault_FailedSyncOrWriteIsFatal(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	for _, kind := range []syscallfault.Kind{syscallfault.Sync, syscallfault.Write} {
-		t.Run(kind.String(), func(t *testing.T) {
-			t.Parallel()
-			result := sweepFaults(t, 8, syscallfault.Fault{Only: kind})
-			require.Empty(t, result.unsafe)
-			require.Positive(t, result.errors)
-		})
+	requireFatal := func(t *testing.T, path syncPath, kind syscallfault.Kind) {
+		result := sweepFaults(t, 8, path, syscallfault.Fault{Only: kind})
+		require.Empty(t, result.unsafe)
+		require.Positive(t, result.errors)
 	}
+	t.Run("sync", func(t *testing.T) {
+		t.Parallel()
+		onBothSyncPaths(t, func(t *testing.T, path syncPath) { requireFatal(t, path, syscallfault.Sync) })
+	})
+	t.Run("write", func(t *testing.T) {
+		t.Parallel()
+		requireFatal(t, freesProcessor, syscallfault.Write)
+	})
+}
+
+// A sample of all syncs may include none that takes the syncPath. So this test fails a sync of the
+// write-ahead log, at about the time of the first grant.
+func TestSyscallFault_FailedSyncOfLogIsFatal(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	onBothSyncPaths(t, func(t *testing.T, path syncPath) {
+		fault := syscallfault.Fault{Only: syscallfault.Sync, Errno: syscall.EIO}
+		for _, op := range runTraced(t, 1, path, syscallfault.Fault{}).journal {
+			if op.Kind == syscallfault.Sync {
+				fault.At++
+			}
+			if op.Kind == syscallfault.Note && strings.HasPrefix(op.To, noteGranted) {
+				break
+			}
+		}
+		// The order of syncs varies between runs, so the fault may hit another file.
+		for ; ; fault.At++ {
+			tr := runTraced(t, 1, path, fault)
+			require.NotEmpty(t, tr.failed, "no sync of a write-ahead log has failed")
+			if failed := tr.journal[tr.failed[0]]; filepath.Ext(failed.Path) == ".log" {
+				require.Contains(t, tr.final.err, fault.Errno.Error(), "after %v", failed)
+				tr.final.requireRecovery(nil, failed.String(), syscallfault.Synced)
+				return
+			}
+		}
+	})
 }
 
 // sweepResult counts how the node reacted to the injected faults.
@@ -441,10 +521,10 @@ type sweepResult struct {
 
 // sweepFaults runs the workload repeatedly and injects the fault at a later call
 // each time, until the workload completes before reaching it.
-func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sweepResult) {
+func sweepFaults(t *testing.T, samples int, path syncPath, fault syscallfault.Fault) (result sweepResult) {
 	rng := newRand(t)
 	calls := 0 // a lower bound, because successful reads are not journaled
-	for _, op := range runTraced(t, 1, syscallfault.Fault{}).journal {
+	for _, op := range runTraced(t, 1, path, syscallfault.Fault{}).journal {
 		if op.Kind != syscallfault.Note && (fault.Only == 0 || op.Kind == fault.Only) {
 			calls++
 		}
@@ -454,7 +534,7 @@ func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sw
 		if fault.Errno = syscall.EIO; fault.Only == syscallfault.Sync { // other operations wait for space
 			fault.Errno = history.Pick(rng, syscall.EIO, syscall.ENOSPC)
 		}
-		tr := runTraced(t, 1, fault)
+		tr := runTraced(t, 1, path, fault)
 		if len(tr.failed) == 0 {
 			break
 		}
