@@ -301,6 +301,8 @@ func TestStarvation_ReaderOfRaftStreamPolls(t *testing.T) {
 		return transport
 	}
 	receiver, sender := create(1), create(2)
+	// The receiver has no SchedulingMonitor, so the load on the machine cannot make it saturated.
+	require.False(t, receiver.inbound.shouldPoll(), "a process that is not saturated must not poll")
 	var asked atomic.Bool
 	receiver.inbound.shouldPoll = func() bool {
 		asked.Store(true)
