@@ -293,14 +293,17 @@ func TestFailure_SendingSnapshot(t *testing.T) {
 	}
 
 	simulate(t, "one read error fails only the transfer", func(t *testing.T) {
-		var failed atomic.Bool
+		var armed atomic.Bool
 		disk := hookedFS{FS: vfs.Default, before: func(name string) error {
-			if strings.HasSuffix(name, snapshotSuffix) && !failed.Swap(true) {
+			if strings.HasSuffix(name, snapshotSuffix) && armed.Swap(false) {
 				return syscall.EIO
 			}
 			return nil
 		}}
 		c := lagging(t, withConfig(func(cfg *Config) { cfg.FS = disk }))
+		// Just after node 3 has stopped, the leader may try to send it a snapshot. That transfer
+		// reads the file and then fails to connect, so it must not get the error.
+		armed.Store(true)
 		require.NoError(t, c.slow.start())
 		require.Equal(t, c.leader.read(1), c.slow.read(1))
 		require.EqualValues(t, 2, c.transfers.Load())
