@@ -146,7 +146,7 @@ func (c *Catalog) zoneWarnings() (warnings []Warning) {
 		return nil
 	}
 	remedy := "run processes in at least three zones (on three machines, if each is a zone); " +
-		"a spare in a zone without a member takes over after a minute, or else move one of these members there"
+		"a spare in a zone without a member takes over after ten minutes, or else move one of these members there"
 	if c.AutoRepair.Disabled {
 		remedy = "run `palisadectl auto-repair on`, and " + remedy
 	}

@@ -13,8 +13,8 @@ import (
 
 // SetPeerDown records that the connection to a member closed at the given time and that the
 // member refuses new ones. A zero time records that the member is no longer down. If a
-// majority of a group's voters find its leader down, they elect another at once; see package
-// failover. SetPeerDown does not block.
+// majority of a group's voters find its leader down, they elect another at once; see
+// leadership.Failover. SetPeerDown does not block.
 func (n *Node) SetPeerDown(member statemachine.NodeID, closed time.Time) {
 	if n != nil {
 		n.failover.closed.Store(member, closed)

@@ -7,8 +7,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Slow reports whether this node is persistently much slower than its peers; see package
-// outlier. Slow never blocks.
+// Slow reports whether this node is persistently much slower than its peers; see
+// leadership.OutlierDetector. Slow never blocks.
 func (n *Node) Slow() bool { return n != nil && n.health.isSlow() }
 
 // latencyMonitor drives the node's leadership.OutlierDetector. It measures in intervals of one
