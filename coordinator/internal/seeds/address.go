@@ -11,7 +11,7 @@ import (
 	"github.com/palisade-go/palisade/internal/charset"
 )
 
-// This file parses and compares network addresses.
+// This file parses network addresses.
 
 const (
 	maxHostBytes  = 254 // longest DNS name, including a trailing dot
@@ -66,11 +66,4 @@ func ParsePeerAddress(s string) (Address, error) {
 		return Address{}, errors.New("wildcard address cannot be dialed; use Listen to bind all interfaces")
 	}
 	return a, nil
-}
-
-// SameAddress reports whether a and b are the same address. It does not resolve names.
-func SameAddress(a, b string) bool {
-	x, errX := ParseAddress(a)
-	y, errY := ParseAddress(b)
-	return a == b || errX == nil && errY == nil && x == y
 }

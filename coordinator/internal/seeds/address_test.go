@@ -22,20 +22,5 @@ func TestParseAddress_Canonicalizes(t *testing.T) {
 		a, err := ParseAddress(text)
 		require.NoError(t, err, text)
 		require.Equal(t, want, a.String(), text)
-		require.True(t, SameAddress(text, want), text)
-	}
-}
-
-func TestSameAddress_DistinctAddresses(t *testing.T) {
-	for _, pair := range [][2]string{
-		{"a.example:7400", "a.example:7401"},
-		{"localhost:7400", "127.0.0.1:7400"}, // names are not looked up
-		{"[fe80::1%eth0]:7400", "[fe80::1%eth1]:7400"},
-		{"a.example:7400", "a.example.org:7400"},
-		{"a..:7400", "a:7400"},
-		{"[::1]:7400", "127.0.0.1:7400"},
-		{"invalid", "also invalid"},
-	} {
-		require.False(t, SameAddress(pair[0], pair[1]), "%q", pair)
 	}
 }
