@@ -186,7 +186,7 @@ func (b *invalidCalls) keys() (cases []invalidCall) {
 	}
 	cases = append(cases, expect(b.multi(b.ctx, nil, nil), coordinator.ErrInvalid, "0 keys")...)
 	cases = append(cases, expect(b.multi(b.ctx, []string{}, nil), coordinator.ErrInvalid, "0 keys")...)
-	cases = append(cases, expect(b.multi(b.ctx, tooMany, nil), coordinator.ErrInvalid, "65 keys")...)
+	cases = append(cases, expect(b.multi(b.ctx, tooMany, nil), coordinator.ErrInvalid, "65 keys", "Limits.MaxKeys")...)
 	cases = append(cases, expect(b.multi(b.ctx, append(tooMany, tooMany...), nil), coordinator.ErrInvalid, "65 keys")...)
 	return append(cases, expect(b.multi(b.ctx, []string{"", strings.Repeat("k", 600)}, nil), coordinator.ErrInvalid,
 		"empty", "600 bytes")...)

@@ -157,7 +157,8 @@ func WithTTL(d time.Duration) AcquireOption {
 // request was queued, or [ErrUnavailable] in an outage. The timeout does not
 // apply to the function passed to Do. By default only the context limits the wait.
 //
-// To take a key only if it is free, use [Coordinator.TryAcquire] or [Coordinator.TryDo].
+// To take a key only if it is free, use [Coordinator.TryAcquire] or [Coordinator.TryDo]. This
+// option does not make them wait for the key. It only limits their wait for a response.
 func WithWaitTimeout(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.waitTimeout, o.hasWaitTimeout = d, true }
 }
@@ -268,7 +269,7 @@ func (c *Coordinator) validate(r *request, p problems) error {
 	limits, known := c.ttlLimits(r.view)
 	r.validated = known
 	if n := len(r.keys); n == 0 || n > c.cfg.Limits.MaxKeys {
-		p.addf("request has %d keys: must be 1 to %d", n, c.cfg.Limits.MaxKeys)
+		p.addf("request has %d keys: must be 1 to %d (Limits.MaxKeys)", n, c.cfg.Limits.MaxKeys)
 	} else {
 		for _, key := range r.keys {
 			p.checkLen("key", key, statemachine.MaxKeyBytes)
