@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -166,7 +167,7 @@ func withLeaseSet(fn func(context.Context, *LeaseSet) error) doFunc {
 // do implements Do and its variants.
 func (c *Coordinator) do(ctx context.Context, op string, keys []string, try bool, opts []AcquireOption, fn doFunc) (ran bool, err error) {
 	if fn == nil {
-		return false, &Error{op, formatKeys(keys), OutcomeNotApplied, errNilFunc}
+		return false, &Error{op, strings.Clone(formatKeys(keys)), OutcomeNotApplied, errNilFunc}
 	}
 	r, err := c.newRequest(op, keys, try, opts)
 	if err != nil {

@@ -6,8 +6,10 @@ import (
 	"log/slog"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
@@ -87,8 +89,13 @@ type Limits struct {
 	MaxRequests int
 }
 
-// withDefaults fills in the fields that member.Config also has.
+// withDefaults copies the strings and slices of c, and fills in the fields that member.Config also
+// has.
 func (c ClientConfig) withDefaults() ClientConfig {
+	for _, s := range []*string{&c.Cluster, &c.Name, &c.Instance, &c.TLS.CAFile, &c.TLS.CertFile, &c.TLS.KeyFile} {
+		*s = strings.Clone(*s)
+	}
+	c.Seeds = bridge.CloneStrings(c.Seeds)
 	c.Observers = slices.Clone(c.Observers)
 	c.TTL = cmp.Or(c.TTL, DefaultTTL)
 	c.Limits.MaxKeys = cmp.Or(c.Limits.MaxKeys, defaultMaxKeys)

@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"context"
-	"slices"
 
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
@@ -46,7 +45,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 	self := transport.Identity{Cluster: cfg.Cluster, Client: process.Client, Admin: process.Admin}
 	err := c.openEndpoint(ctx, cfg.TLS, self)
 	if err == nil {
-		err = c.start(nil, slices.Clone(cfg.Seeds))
+		err = c.start(nil, cfg.Seeds)
 	}
 	if err != nil {
 		c.events.close()

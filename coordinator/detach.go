@@ -76,6 +76,7 @@ type detachOptions struct{ secret string }
 // a protocol has its own ID for the owner of a lock, and no room for a handle. If others can guess
 // the ID, or read it in the metadata, they can release the lock too.
 func WithSecret(secret string) DetachOption {
+	secret = strings.Clone(secret)
 	return func(o *detachOptions) { o.secret = secret }
 }
 

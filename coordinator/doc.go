@@ -75,6 +75,12 @@
 // a quorum. With member.Config.Replicas, each group is stored on only some members, so more members
 // add capacity.
 //
+// # Arguments
+//
+// Palisade copies every string and slice that it uses after a call returns. A caller may therefore
+// pass strings whose memory it reuses later, as the web framework Fiber does with those of a
+// request.
+//
 // # Errors
 //
 // Operations return an [*Error] that wraps the cause and reports whether the

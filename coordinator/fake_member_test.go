@@ -33,6 +33,8 @@ type fakeMember struct {
 	health atomic.Pointer[protocol.Health] // nil if healthy
 	ready  atomic.Bool
 
+	lastLookup atomic.Pointer[protocol.RequestQuery]
+
 	resignTimeout time.Duration // of the call of Resign; read it after Close
 
 	// The test goroutine may set these between calls.
@@ -118,6 +120,9 @@ func (b *fakeMember) Propose(group statemachine.GroupID, data []byte, _ time.Dur
 }
 
 func (b *fakeMember) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (protocol.Result, error) {
+	if q.Request != nil {
+		b.lastLookup.Store(q.Request)
+	}
 	b.mu.Lock()
 	delay, injected := b.queryDelay, b.queryErr
 	b.mu.Unlock()

@@ -6,6 +6,7 @@ import (
 	"iter"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -214,6 +215,7 @@ func WithMaxWaiters(n int) ReadOption {
 // WithStartAfter makes List skip the keys that are less than or equal to key, for example to
 // continue an earlier call. Inspect rejects it.
 func WithStartAfter(key string) ReadOption {
+	key = strings.Clone(key)
 	return func(o *readOptions) { o.startAfter = key }
 }
 
@@ -241,6 +243,7 @@ func newReadOptions(maxWaiters int, opts []ReadOption) (o readOptions, p problem
 // does not respond within 3 election timeouts (at least 1 second). As for
 // [Coordinator.TryAcquire], that excludes the time to connect.
 func (c *Coordinator) Inspect(ctx context.Context, key string, opts ...ReadOption) (KeyInfo, error) {
+	key = strings.Clone(key)
 	o, p := newReadOptions(math.MaxInt, opts)
 	if o.startAfter != "" {
 		p.addf("WithStartAfter applies only to List")
@@ -270,6 +273,7 @@ func (c *Coordinator) Inspect(ctx context.Context, key string, opts ...ReadOptio
 // [ErrPermissionDenied] if the client's policy does not allow it to read the key, or no longer
 // does. It wraps [ErrPeerRejected] if the seeds reject a client's first connection; see [Connect].
 func (c *Coordinator) Watch(ctx context.Context, key string) iter.Seq2[KeyInfo, error] {
+	key = strings.Clone(key)
 	return func(yield func(KeyInfo, error) bool) {
 		if err := checkQuery(ctx, "Watch", key, nil); err != nil {
 			yield(KeyInfo{}, err)
@@ -384,6 +388,8 @@ type RequestInfo struct {
 // entry, which ensures that an absent request cannot take effect later. It returns
 // [ErrUnavailable] under the same conditions as Inspect.
 func (c *Coordinator) LookupRequest(ctx context.Context, key, requestID string) (RequestInfo, error) {
+	key = strings.Clone(key)
+	requestID = strings.Clone(requestID)
 	var p problems
 	p.checkLen("request ID", requestID, statemachine.MaxRequestIDBytes)
 	if err := checkQuery(ctx, "LookupRequest", key, p); err != nil {

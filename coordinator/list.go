@@ -5,6 +5,7 @@ import (
 	"context"
 	"iter"
 	"slices"
+	"strings"
 
 	"golang.org/x/sync/errgroup"
 
@@ -38,6 +39,8 @@ const listedWaiters = 32
 // List instead yields the keys that it can still read before the error, so it may have skipped
 // some.
 func (c *Coordinator) List(ctx context.Context, prefix string, opts ...ReadOption) iter.Seq2[KeyInfo, error] {
+	prefix = strings.Clone(prefix)
+	opts = slices.Clone(opts)
 	return func(yield func(KeyInfo, error) bool) {
 		o, p := newReadOptions(listedWaiters, opts)
 		if max(len(prefix), len(o.startAfter)) > statemachine.MaxKeyBytes {

@@ -118,7 +118,7 @@ func TestMemory_BytesAllocatedPerPair(t *testing.T) {
 }
 
 // A cluster must be able to hold a million leases. The limit covers the replica, the
-// ordered index of its keys, the session and the Lease, but not the key.
+// ordered index of its keys, the session, and the Lease with its copy of the key (32 bytes).
 func TestMemory_BytesPerLease(t *testing.T) {
 	c := openForMeasurement(t, t.TempDir())
 	const count = 50_000
@@ -133,7 +133,7 @@ func TestMemory_BytesPerLease(t *testing.T) {
 	})
 	perLease := (testutil.HeapBytes() - before) / count
 	t.Logf("%d bytes per lease", perLease)
-	require.Less(t, perLease, int64(820))
+	require.Less(t, perLease, int64(852))
 	runtime.KeepAlive(keys)
 	runtime.KeepAlive(leases)
 }

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"math"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -83,7 +84,7 @@ func (d *dispatcher) emit(e Event) {
 func (d *dispatcher) trace(ctx context.Context) string {
 	for _, p := range d.propagators {
 		if trace := p.Trace(ctx); trace != "" && len(trace) <= statemachine.MaxTraceBytes {
-			return trace
+			return strings.Clone(trace)
 		}
 	}
 	return ""
@@ -219,16 +220,36 @@ type asyncHandler struct {
 func (h *asyncHandler) Enabled(_ context.Context, level slog.Level) bool { return level >= h.minLevel }
 
 func (h *asyncHandler) Handle(_ context.Context, r slog.Record) error {
-	h.queue.put(&logEvent{h.target, r.Clone()})
+	clone := slog.NewRecord(r.Time, r.Level, strings.Clone(r.Message), r.PC)
+	clone.AddAttrs(cloneAttrs(slices.Collect(r.Attrs))...)
+	h.queue.put(&logEvent{h.target, clone})
 	return nil
 }
 
 func (h *asyncHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	attrs = cloneAttrs(attrs)
 	return &asyncHandler{h.queue, h.minLevel, sync.OnceValue(func() slog.Handler { return h.target().WithAttrs(attrs) })}
 }
 
 func (h *asyncHandler) WithGroup(name string) slog.Handler {
+	name = strings.Clone(name)
 	return &asyncHandler{h.queue, h.minLevel, sync.OnceValue(func() slog.Handler { return h.target().WithGroup(name) })}
+}
+
+// cloneAttrs returns a copy of attrs that has its own keys and string values.
+func cloneAttrs(attrs []slog.Attr) []slog.Attr {
+	clone := make([]slog.Attr, len(attrs))
+	for i, attr := range attrs {
+		value := attr.Value
+		switch value.Kind() {
+		case slog.KindString:
+			value = slog.StringValue(strings.Clone(value.String()))
+		case slog.KindGroup:
+			value = slog.GroupValue(cloneAttrs(value.Group())...)
+		}
+		clone[i] = slog.Attr{Key: strings.Clone(attr.Key), Value: value}
+	}
+	return clone
 }
 
 type logEvent struct {

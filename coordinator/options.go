@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -85,7 +87,7 @@ func WithElection() AcquireOption { return func(o *acquireOptions) { o.election 
 // WithSharedKeys is like [WithShared] for some keys of a multi-key request. The other keys
 // are locked exclusively. Each of keys must be part of the request.
 func WithSharedKeys(keys ...string) AcquireOption {
-	keys = slices.Clone(keys)
+	keys = bridge.CloneStrings(keys)
 	return func(o *acquireOptions) { o.sharedKeys = append(o.sharedKeys, keys...) }
 }
 
@@ -174,7 +176,10 @@ func WithMaxHold(d time.Duration) AcquireOption {
 // WithMetadata attaches s to the request. Other callers see it in [Holder] and
 // [Request]. It is stored on every member, so it must not contain secrets. The limit
 // is 1,024 bytes.
-func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.metadata = s } }
+func WithMetadata(s string) AcquireOption {
+	s = strings.Clone(s)
+	return func(o *acquireOptions) { o.metadata = s }
+}
 
 // WithRequestID gives the request an ID of 1 to 128 bytes, for deduplication and
 // for [Coordinator.LookupRequest]. IDs are local to one Coordinator.
@@ -196,6 +201,7 @@ func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.m
 //
 // Detection of deadlock cycles considers only the leases of the request's first caller.
 func WithRequestID(id string) AcquireOption {
+	id = strings.Clone(id)
 	return func(o *acquireOptions) { o.id, o.hasID = id, true }
 }
 
@@ -226,7 +232,10 @@ type groupClaims struct {
 
 // newRequest validates the arguments of an acquire and reports every problem.
 func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []AcquireOption) (*request, error) {
-	keys = slices.Clone(keys)
+	// Suppose that a Fiber handler locks the key "a" of its request, and returns while the lease is
+	// held. Fiber then overwrites the bytes of that string with the "b" of its next request.
+	// Without a copy, the lease would give a guard a key that it has not locked.
+	keys = bridge.CloneStrings(keys)
 	slices.Sort(keys)
 	r := &request{acquireOptions: acquireOptions{ttl: c.cfg.TTL}, op: op, keys: slices.Compact(keys), try: try, view: c.view()}
 

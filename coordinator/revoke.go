@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/charset"
@@ -41,6 +42,8 @@ import (
 //   - [ErrPermissionDenied], [ErrClosed] or the context's error.
 func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, reason string, opts ...RevokeOption) error {
 	const op = "Revoke"
+	key = strings.Clone(key)
+	reason = strings.Clone(reason)
 	o, p := newRevokeOptions(opts)
 	p.checkLen("reason", reason, statemachine.MaxReasonBytes)
 	if !charset.Printable(reason) {

@@ -2,6 +2,7 @@ package token
 
 import (
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 )
@@ -144,7 +145,7 @@ func (g *Guard) fence(resource string) *fence {
 			g.fences = make(map[string]*fence)
 		}
 		f = new(fence)
-		g.fences[resource] = f
+		g.fences[strings.Clone(resource)] = f
 	}
 	return f
 }

@@ -155,3 +155,18 @@ func TestGuard_AcceptWaitsForWrite(t *testing.T) {
 	<-accepted
 	require.Equal(t, token.Token(6), guard.Highest("disk"))
 }
+
+func TestGuard_CopiesResource(t *testing.T) {
+	var guard token.Guard
+	var reused testutil.ReusedStrings
+	require.NoError(t, guard.Accept(held(reused.New("disk"), 5)))
+	reused.Overwrite()
+	require.ErrorIs(t, guard.Accept(held("disk", 4)), token.ErrStale)
+}
+
+func TestStaleError_HasCopyOfResource(t *testing.T) {
+	var reused testutil.ReusedStrings
+	err := token.Write{Resource: reused.New("disk"), Token: 4}.CheckFence(5)
+	reused.Overwrite()
+	require.Equal(t, &token.StaleError{Resource: "disk", Given: 4, Highest: 5}, err)
+}

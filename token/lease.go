@@ -3,6 +3,7 @@ package token
 import (
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // A Lease is a lock whose keys name the resources that it protects. Guards take one.
@@ -28,6 +29,7 @@ func WithIdempotencyKey(lease Lease, key IdempotencyKey) Lease {
 	if lease == nil {
 		return nil
 	}
+	key = IdempotencyKey(strings.Clone(string(key)))
 	return idempotentLease{Lease: lease, key: key}
 }
 

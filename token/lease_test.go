@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -65,4 +66,13 @@ func TestGuard_LeaseSetRaisesAllFencesOrNone(t *testing.T) {
 	require.Equal(t, 1, calls)
 	require.Equal(t, token.Token(3), guard.Highest("a"))
 	require.Equal(t, token.Token(7), guard.Highest("b"))
+}
+
+func TestWithIdempotencyKey_CopiesKey(t *testing.T) {
+	var reused testutil.ReusedStrings
+	lease := token.WithIdempotencyKey(held("disk", 5), token.IdempotencyKey(reused.New("invoice")))
+	reused.Overwrite()
+	writes, err := lease.Writes()
+	require.NoError(t, err)
+	require.Equal(t, []token.Write{{Resource: "disk", Token: 5, IdempotencyKey: "invoice"}}, writes)
 }

@@ -55,7 +55,7 @@ func (w Write) Validate() error {
 // it and write in one atomic step.
 func (w Write) CheckFence(highest Token) error {
 	if w.Token < highest {
-		return &StaleError{Resource: w.Resource, Given: w.Token, Highest: highest}
+		return &StaleError{Resource: strings.Clone(w.Resource), Given: w.Token, Highest: highest}
 	}
 	return nil
 }

@@ -161,7 +161,7 @@ func (m *nameMapper) add(text string, id Identity) error {
 	}
 
 	if hasClient {
-		id.Client = client
+		id.Client = strings.Clone(client)
 	}
 	if !isPattern {
 		exact := regexp.MustCompile("^" + regexp.QuoteMeta(name) + "$")

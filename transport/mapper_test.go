@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -114,4 +115,14 @@ func TestNameRules_Invalid(t *testing.T) {
 			require.ErrorContains(t, transport.TLS{Source: transport.Credentials{}, Mapper: mapper}.Validate(), want)
 		}
 	}
+}
+
+func TestNameRules_AreCopied(t *testing.T) {
+	var reused testutil.ReusedStrings
+	m := transport.DNSMapper(transport.NameRules{
+		Members: []string{reused.New("members.test")},
+		Admins:  []string{reused.New("root=root.test")},
+	})
+	reused.Overwrite()
+	require.Equal(t, `admin "root"`, identify(m, &x509.Certificate{DNSNames: []string{"root.test"}}))
 }

@@ -81,7 +81,7 @@ type RecoveryPlan struct {
 //   - [coordinator.ErrPermissionDenied]: the processes reject c's certificate.
 //   - [coordinator.ErrUnavailable]: no process answers.
 func PlanRecovery(ctx context.Context, c *coordinator.Coordinator, opts RecoveryOptions) (*RecoveryPlan, error) {
-	opts.Stopped = slices.Clone(opts.Stopped)
+	opts.Stopped = bridge.CloneStrings(opts.Stopped)
 	if err := (seeds.Question{Order: &catalog.Order{Stopped: opts.Stopped}}).Check(); err != nil {
 		return nil, fmt.Errorf("%w: stopped addresses: %w", coordinator.ErrInvalid, err)
 	}

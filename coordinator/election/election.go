@@ -22,6 +22,7 @@ import (
 	"iter"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -62,7 +63,7 @@ type Election struct {
 // WithRequestID would allow two leaders, so
 // Campaign and Run reject them with [coordinator.ErrInvalid].
 func New(c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOption) *Election {
-	return &Election{c: c, key: key, opts: slices.Clone(opts)}
+	return &Election{c: c, key: strings.Clone(key), opts: slices.Clone(opts)}
 }
 
 // Campaign blocks until this candidate is elected or ctx is done. It publishes value, which

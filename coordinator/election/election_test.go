@@ -343,3 +343,16 @@ func TestRun_Failover(t *testing.T) {
 		require.Equal(t, election.Leader{Term: receive(f, member.terms).Token(), Value: "member", Process: coordinator.Process{Node: 1, Instance: "node-1"}}, after)
 	})
 }
+
+func TestNew_CopiesKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 1)
+		var reused testutil.ReusedStrings
+		e := election.New(f.admin, reused.New(key))
+		reused.Overwrite()
+		lease, err := e.Campaign(f.ctx, "value")
+		require.NoError(t, err)
+		require.Equal(t, key, lease.Key())
+		require.NoError(t, e.Resign(f.ctx))
+	})
+}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"log/slog"
 	"net"
-	"slices"
 	"strings"
 	"time"
 
@@ -276,7 +275,13 @@ const (
 )
 
 func (c Config) withDefaults() Config {
-	c.Seeds = slices.Clone(c.Seeds)
+	for _, s := range []*string{
+		&c.Dir, &c.Cluster, &c.Name, &c.Listen, &c.Advertise, &c.Zone, &c.PolicyFile,
+		&c.TLS.CAFile, &c.TLS.CertFile, &c.TLS.KeyFile,
+	} {
+		*s = strings.Clone(*s)
+	}
+	c.Seeds = bridge.CloneStrings(c.Seeds)
 	if c.hasSeeds() {
 		c.ElectionTimeout = c.networkedElectionTimeout()
 		c.Listen = cmp.Or(c.Listen, c.defaultListen())

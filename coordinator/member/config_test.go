@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -65,4 +66,24 @@ func TestConfig_MaxCloseDuration(t *testing.T) {
 	require.Equal(t, 44*time.Second, Config{Seeds: threeSeeds()}.MaxCloseDuration())
 	require.Equal(t, 31*time.Second+300*time.Millisecond, Config{}.MaxCloseDuration(), "a single node")
 	require.Equal(t, 161*time.Second, Config{Seeds: threeSeeds(), ElectionTimeout: 10 * time.Second}.MaxCloseDuration())
+}
+
+func TestConfig_CopiesStrings(t *testing.T) {
+	config := func(text func(string) string) Config {
+		return Config{
+			Dir:        text("dir"),
+			Cluster:    text("cluster"),
+			Seeds:      []string{text("seed:1")},
+			Name:       text("name"),
+			TLS:        transport.TLS{CAFile: text("ca"), CertFile: text("cert"), KeyFile: text("key")},
+			Listen:     text("listen:1"),
+			Advertise:  text("advertise:1"),
+			Zone:       text("zone"),
+			PolicyFile: text("policy"),
+		}.withDefaults()
+	}
+	var reused testutil.ReusedStrings
+	got := config(reused.New)
+	reused.Overwrite()
+	require.Equal(t, config(func(s string) string { return s }), got)
 }

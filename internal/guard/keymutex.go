@@ -3,6 +3,7 @@ package guard
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
 )
 
@@ -70,7 +71,7 @@ func (m *KeyMutex) ref(key string) (*entry, error) {
 	e := m.entries[key]
 	if e == nil {
 		e = &entry{sem: make(chan struct{}, 1)}
-		m.entries[key] = e
+		m.entries[strings.Clone(key)] = e // the entry outlives this caller if another one waits
 	}
 	if m.MaxWaiters > 0 && e.refs > m.MaxWaiters {
 		return nil, ErrTooManyWaiters

@@ -76,3 +76,19 @@ func TestLock_CanceledContextOnFreeKey(t *testing.T) {
 	}
 	require.Empty(t, m.entries)
 }
+
+// The entry of a key outlives its first caller if another one waits.
+func TestLock_CopiesKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var m KeyMutex
+		var reused testutil.ReusedStrings
+		unlock, err := m.Lock(t.Context(), reused.New("a"))
+		require.NoError(t, err)
+		go func() { _, _ = m.Lock(t.Context(), "a") }()
+		synctest.Wait()
+		unlock()
+		synctest.Wait()
+		reused.Overwrite()
+		require.Equal(t, 1, m.Callers("a"))
+	})
+}

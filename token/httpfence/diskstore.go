@@ -79,7 +79,7 @@ type DiskStore struct {
 // which accepts any token. A relative dir is resolved once, so a later change of the working
 // directory has no effect. Do not use a network file system.
 func OpenDiskStore(dir string) (*DiskStore, error) {
-	s, err := openDiskStore(dir, osutil.SyncDir)
+	s, err := openDiskStore(strings.Clone(dir), osutil.SyncDir)
 	if err != nil {
 		return nil, fmt.Errorf("open fence store %s: %w", dir, err)
 	}
@@ -206,7 +206,7 @@ func (s *DiskStore) saveLocked(resource string, fence token.Token) error {
 		// A resource that still has no file needs no entry. On a full disk, each request for a new
 		// resource would otherwise use memory for good.
 		if _, statErr := os.Stat(path); !errors.Is(statErr, fs.ErrNotExist) {
-			s.lastDurable.Store(resource, min(previous, fence))
+			s.lastDurable.Store(strings.Clone(resource), min(previous, fence))
 		}
 		return err
 	}

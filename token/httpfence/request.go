@@ -59,6 +59,7 @@ func ByPath(prefix string) (func(*http.Request) (string, error), error) {
 	if err := checkPath(prefix); err != nil {
 		return nil, fmt.Errorf("%w: prefix %q %w", token.ErrInvalid, prefix, err)
 	}
+	prefix = strings.Clone(prefix)
 	return func(r *http.Request) (string, error) {
 		escaped := strings.ToLower(r.URL.EscapedPath())
 		if strings.Contains(escaped, "%2f") {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -92,4 +93,14 @@ func FuzzByPath(f *testing.F) {
 		require.NoError(t, err)
 		require.Equal(t, name, other)
 	})
+}
+
+func TestByPath_CopiesPrefix(t *testing.T) {
+	var reused testutil.ReusedStrings
+	resourceOf, err := ByPath(reused.New("/documents/"))
+	require.NoError(t, err)
+	reused.Overwrite()
+	resource, err := resourceOf(httptest.NewRequest("PUT", "/documents/7", nil))
+	require.NoError(t, err)
+	require.Equal(t, "/documents/7", resource)
 }

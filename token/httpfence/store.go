@@ -88,7 +88,7 @@ func (m *MemoryStore) Load(_ context.Context, resource string) (fence token.Toke
 		return m.floor, false, nil
 	}
 	stored.used = time.Now()
-	m.fences[resource] = stored
+	m.fences[strings.Clone(resource)] = stored // an assignment also replaces the key of the entry
 	return stored.token, true, nil
 }
 
@@ -103,7 +103,7 @@ func (m *MemoryStore) Save(_ context.Context, resource string, fence token.Token
 	if m.fences == nil {
 		m.fences = make(map[string]storedFence)
 	}
-	m.fences[resource] = storedFence{token: fence, used: time.Now()}
+	m.fences[strings.Clone(resource)] = storedFence{token: fence, used: time.Now()}
 	return nil
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/osutil"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -168,4 +169,30 @@ func TestDiskStore_RelativeDirSurvivesChdir(t *testing.T) {
 	require.NoError(t, s.Save(t.Context(), "a", 5))
 	t.Chdir(t.TempDir())
 	requireFence(t, s, "a", 5)
+}
+
+func TestMemoryStore_CopiesResource(t *testing.T) {
+	var s MemoryStore
+	var reused testutil.ReusedStrings
+	require.NoError(t, s.Save(t.Context(), reused.New("a"), 5))
+	reused.Overwrite()
+	requireFence(t, &s, reused.New("a"), 5)
+	reused.Overwrite()
+	requireFence(t, &s, "a", 5)
+}
+
+func TestDiskStore_CopiesStrings(t *testing.T) {
+	var reused testutil.ReusedStrings
+	s := openDisk(t, reused.New(t.TempDir()))
+	reused.Overwrite()
+	require.NoError(t, s.Save(t.Context(), "a", 33))
+
+	errSync := errors.New("injected failure to sync the directory")
+	s.writeFile = func(path string, data []byte, perm fs.FileMode) error {
+		require.NoError(t, osutil.WriteFile(path, data, perm))
+		return errSync
+	}
+	require.ErrorIs(t, s.Save(t.Context(), reused.New("a"), 34), errSync)
+	reused.Overwrite()
+	requireFence(t, s, "a", 33)
 }

@@ -176,7 +176,7 @@ func (g *Guard) openVersion(ctx context.Context, resource string, v version) (*R
 	if err != nil {
 		return nil, fmt.Errorf("read version %s of %.64q: %w", v.Name, resource, err)
 	}
-	return &Reader{Size: v.Bytes, resource: resource, want: v, body: body, got: digest{hash: sha256.New()}}, nil
+	return &Reader{Size: v.Bytes, resource: strings.Clone(resource), want: v, body: body, got: digest{hash: sha256.New()}}, nil
 }
 
 // Reader streams the content of a resource and verifies its length and hash. It is

@@ -129,3 +129,15 @@ func TestPut_LargeContent(t *testing.T) {
 	_, err = g.Current(ctx, "r")
 	require.ErrorIs(t, err, ErrTooLarge)
 }
+
+func TestOpen_CopiesResource(t *testing.T) {
+	g := newGuard(t, newMemStore())
+	_, err := g.Put(t.Context(), token.Write{Resource: "report", Token: 1}, strings.NewReader("content"))
+	require.NoError(t, err)
+	var reused testutil.ReusedStrings
+	r, err := g.Open(t.Context(), reused.New("report"))
+	require.NoError(t, err)
+	reused.Overwrite()
+	require.Equal(t, "report", r.resource)
+	require.NoError(t, r.Close())
+}

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 
 	"github.com/go-co-op/gocron/v2"
@@ -62,6 +63,7 @@ func NewElector(ctx context.Context, c *coordinator.Coordinator, key string, opt
 	if ctx == nil || c == nil {
 		return nil, fmt.Errorf("gocronlock: %w: context or coordinator is nil", coordinator.ErrInvalid)
 	}
+	key = strings.Clone(key)
 	running, stop := context.WithCancel(context.Background())
 	waiting, endWait := context.WithCancelCause(ctx)
 	defer endWait(nil)

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/go-co-op/gocron/v2"
@@ -220,4 +221,37 @@ func TestElector_KeepsLeaseWhileCoordinatorShutsDown(t *testing.T) {
 
 	require.NoError(t, e.Shutdown(ctx))
 	require.NoError(t, <-result)
+}
+
+func TestLocker_CopiesStrings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := locktest.New(t, 1).Node(1).Coordinator()
+		var reused testutil.ReusedStrings
+		l, err := gocronlock.NewLocker(c, reused.New("cron/"), time.Minute)
+		require.NoError(t, err)
+		reused.Overwrite()
+		lock, err := l.Lock(t.Context(), reused.New("job"))
+		require.NoError(t, err)
+		reused.Overwrite()
+		require.NotNil(t, l.Lease("job"))
+		require.Equal(t, "cron/job", l.Lease("job").Key())
+		require.NoError(t, lock.Unlock(t.Context()))
+	})
+}
+
+func TestNewElector_CopiesKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log testutil.Buffer
+		c := locktest.New(t, 1, locktest.WithLogger(slog.New(slog.NewTextHandler(&log, nil)))).Node(1).Coordinator()
+		lease, err := c.Acquire(t.Context(), "leader")
+		require.NoError(t, err)
+		var reused testutil.ReusedStrings
+		_, err = gocronlock.NewElector(t.Context(), c, reused.New("leader"), coordinator.WithWaitTimeout(time.Second))
+		require.NoError(t, err)
+		reused.Overwrite()
+
+		time.Sleep(2 * time.Second)
+		require.Regexp(t, "the campaign has ended.* key=leader ", log.String())
+		require.NoError(t, lease.Release(t.Context()))
+	})
 }

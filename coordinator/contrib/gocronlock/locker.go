@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -80,7 +81,7 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 	}
 	return &Locker{
 		c:      c,
-		prefix: prefix,
+		prefix: strings.Clone(prefix),
 		opts:   opts,
 		// A later grant could follow the end of another scheduler's hold for the same tick.
 		timeout: hold * 3 / 4,
@@ -95,6 +96,7 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 // otherwise fails like [coordinator.Coordinator.TryAcquire]. gocron does not log these errors,
 // so Lock logs all but ErrLocked and a cancellation to the Coordinator's Logger.
 func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
+	name = strings.Clone(name)
 	// A run that has lost its lease also excludes the next, or Lease would give it the new token.
 	l.mu.Lock()
 	_, running := l.runs[name]

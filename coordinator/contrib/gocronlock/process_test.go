@@ -53,7 +53,7 @@ func TestMain(m *testing.M) {
 		runScheduler(cfg)
 		return
 	}
-	testutil.UseMemoryTempDir()
+	testutil.PrepareBubbles()
 	m.Run()
 }
 

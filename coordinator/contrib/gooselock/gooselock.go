@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 
 	"github.com/pressly/goose/v3/lock"
@@ -40,6 +41,7 @@ var _ lock.Locker = (*Locker)(nil)
 // outage that a migration survives. WithShared, WithSharedKeys, WithPermits and WithRequestID
 // make Lock fail.
 func New(c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOption) *Locker {
+	key = strings.Clone(key)
 	return &Locker{c: c, key: key, opts: append(slices.Clone(opts), coordinator.WithSingleHolder()), inUse: make(chan struct{}, 1)}
 }
 

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/pressly/goose/v3"
@@ -19,7 +20,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	testutil.UseMemoryTempDir()
+	testutil.PrepareBubbles()
 	m.Run()
 }
 
@@ -103,4 +104,15 @@ func TestLocker_LostLeaseBlocksLockUntilUnlock(t *testing.T) {
 	require.ErrorIs(t, l.Unlock(ctx, nil), coordinator.ErrLeaseLost)
 	require.NoError(t, l.Lock(ctx, nil))
 	require.NoError(t, l.Unlock(ctx, nil))
+}
+
+func TestNew_CopiesKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var reused testutil.ReusedStrings
+		l := gooselock.New(locktest.New(t, 1).Node(1).Coordinator(), reused.New("migrations"))
+		reused.Overwrite()
+		require.NoError(t, l.Lock(t.Context(), nil))
+		require.Equal(t, "migrations", l.Lease().Key())
+		require.NoError(t, l.Unlock(t.Context(), nil))
+	})
 }

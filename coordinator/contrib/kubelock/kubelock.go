@@ -27,6 +27,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -84,7 +85,7 @@ func New(ctx context.Context, c *coordinator.Coordinator, key, identity string, 
 	if c == nil || identity == "" || leaseDuration <= 0 {
 		return nil, fmt.Errorf("kubelock: %w: a coordinator, an identity and a positive LeaseDuration are required", coordinator.ErrInvalid)
 	}
-	l := &Lock{c: c, key: key, identity: identity, leaseDuration: leaseDuration, stopRun: func(error) {}}
+	l := &Lock{c: c, key: strings.Clone(key), identity: strings.Clone(identity), leaseDuration: leaseDuration, stopRun: func(error) {}}
 	lease, err := l.acquire(ctx, leaseDuration)
 	switch {
 	case err == nil:

@@ -259,3 +259,15 @@ func TestRun_ReturnsRefusalOfRead(t *testing.T) {
 		require.ErrorIs(t, err, coordinator.ErrClosed)
 	})
 }
+
+func TestNew_CopiesStrings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := locktest.New(t, 1).Node(1).Coordinator()
+		var reused testutil.ReusedStrings
+		l, err := kubelock.New(t.Context(), c, reused.New(key), reused.New("pod"), leaseDuration)
+		require.NoError(t, err)
+		reused.Overwrite()
+		assert.Equal(t, key, l.Describe())
+		assert.Equal(t, "pod", l.Identity())
+	})
+}

@@ -81,7 +81,7 @@ func New(client *s3.Client, bucket, prefix string, options ...func(*transfermana
 			option(o)
 		}
 	})
-	return &Store{client: client, uploader: uploader, bucket: bucket, prefix: prefix}, nil
+	return &Store{client: client, uploader: uploader, bucket: strings.Clone(bucket), prefix: prefix}, nil
 }
 
 // Get implements [objectfence.Store]. It returns [objectfence.ErrETag] if the
@@ -145,7 +145,7 @@ func (s *Store) PutIf(ctx context.Context, name objectfence.Name, body []byte, m
 	if match == objectfence.Absent {
 		in.IfNoneMatch = aws.String("*")
 	} else {
-		in.IfMatch = aws.String(string(match))
+		in.IfMatch = aws.String(strings.Clone(string(match)))
 	}
 	out, err := s.client.PutObject(ctx, in, func(o *s3.Options) { o.Retryer = aws.NopRetryer{} })
 	if err == nil {

@@ -1,14 +1,17 @@
 package s3store
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"sync/atomic"
 	"testing"
+	"unsafe"
 
 	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/token"
@@ -107,4 +110,24 @@ func TestGet_Errors(t *testing.T) {
 		require.ErrorContains(t, err, tc.want)
 		require.NotErrorIs(t, err, objectfence.ErrNotFound)
 	}
+}
+
+// After a canceled call, a goroutine of the HTTP client may still be sending the request.
+func TestStore_CopiesStrings(t *testing.T) {
+	var sent *http.Request
+	record := httpClientFunc(func(r *http.Request) (*http.Response, error) {
+		sent = r
+		return nil, context.Canceled
+	})
+	client := s3.New(s3.Options{Region: "us-east-1", UsePathStyle: true, HTTPClient: record})
+	alias := func(buffer []byte) string { return unsafe.String(&buffer[0], len(buffer)) }
+	bucket, prefix, etag := []byte("bucket"), []byte("prefix"), []byte("etag")
+	store := newStore(t, client, alias(bucket), alias(prefix))
+	clear(bucket)
+	clear(prefix)
+	_, err := store.PutIf(t.Context(), "name", nil, objectfence.ETag(alias(etag)))
+	require.ErrorIs(t, err, context.Canceled)
+	clear(etag)
+	assert.Equal(t, "/bucket/prefix/name", sent.URL.Path)
+	assert.Equal(t, "etag", sent.Header.Get("If-Match"))
 }

@@ -302,6 +302,23 @@ func TestRecovery_TokensRiseAfterLaterRebuild(t *testing.T) {
 	})
 }
 
+func TestPlanRecovery_CopiesAddresses(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newRecoveryCluster(t)
+		c.AddNode()
+		c.AddNode()
+		c.Node(3).Restart() // with seeds that list the spares
+		separate(c, c.Nodes()[2:], c.Nodes()[:2])
+		var reused testutil.ReusedStrings
+		stopped := []string{reused.New(c.Node(1).Address()), reused.New(c.Node(2).Address())}
+		plan, err := admin.PlanRecovery(harness.Context(t), c.Node(3).Coordinator(), admin.RecoveryOptions{Stopped: stopped})
+		require.NoError(t, err)
+		reused.Overwrite()
+		require.NoError(t, plan.Execute(harness.Context(t), nil))
+	})
+}
+
 // The operator wrongly names two members as stopped, which run behind a partition.
 func TestRecovery_BehindPartition(t *testing.T) {
 	testutil.Integration(t)
