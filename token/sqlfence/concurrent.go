@@ -95,15 +95,17 @@ func (g *Guard[Tx]) DoConcurrentWithReceipt(
 				return token.Receipt{}, err
 			}
 		}
-		err = g.transaction(ctx, g.isolation, func(native Tx, tx Conn) error {
-			receipt, err = g.applyOnce(ctx, native, writes, fn, func() error {
-				return g.lockRegistrations(ctx, tx, writes)
-			})
-			return err
+		err = g.transaction(ctx, g.isolation, func(tx markedTx[Tx]) error {
+			receipt, err = g.applyOnce(ctx, tx, writes, fn)
+			if err != nil {
+				return err
+			}
+			return g.lockRegistrations(ctx, tx, writes)
 		})
 		successorSeen = errors.Is(err, errUnregistered)
 		if successorSeen {
-			if err := g.checkFences(ctx, g.driver, writes); err != nil {
+			err := g.ownTransaction(ctx, func(tx Conn) error { return g.checkFences(ctx, tx, writes) })
+			if err != nil {
 				return token.Receipt{}, err
 			}
 		}
@@ -122,12 +124,6 @@ func (g *Guard[Tx]) ensureRegistered(ctx context.Context, writes []token.Write) 
 			return fmt.Errorf("sqlfence: read fence: %w", err)
 		}
 		if !registered {
-			// A stale holder must not wait for the fence row. Suppose that this call is nested in
-			// another transaction, and that the successor holds the fence and needs a row of that
-			// transaction. All three would wait, and the database would see no deadlock.
-			if err := g.checkFences(ctx, g.driver, writes); err != nil {
-				return err
-			}
 			return g.ownTransaction(ctx, func(tx Conn) error { return g.register(ctx, tx, writes) })
 		}
 		if refreshDue {
@@ -141,6 +137,12 @@ func (g *Guard[Tx]) ensureRegistered(ctx context.Context, writes []token.Write) 
 }
 
 func (g *Guard[Tx]) register(ctx context.Context, tx Conn, writes []token.Write) error {
+	// A stale holder must not wait for the fence row. Suppose that this call is nested in another
+	// transaction, and that the successor holds the fence and needs a row of that transaction. All
+	// three would wait, and the database would see no deadlock.
+	if err := g.checkFences(ctx, tx, writes); err != nil {
+		return err
+	}
 	for _, w := range writes {
 		previous, err := raiseChecked(ctx, g.database, tx, w)
 		if err != nil {
@@ -164,9 +166,6 @@ func (g *Guard[Tx]) register(ctx context.Context, tx Conn, writes []token.Write)
 // refresh keeps a fence from being pruned. It skips a locked row, because the transaction that has
 // locked it records the use too, and may be waiting for our caller.
 func (g *Guard[Tx]) refresh(ctx context.Context, tx Conn, resource string) error {
-	if _, err := g.database.mark(ctx, tx); err != nil { // for the idle timeout
-		return err
-	}
 	locked, err := queryRow(ctx, tx, g.queries.tryLockFence, []any{resource}, new(int))
 	if err != nil || !locked {
 		return err

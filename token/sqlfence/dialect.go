@@ -57,12 +57,12 @@ type database interface {
 	// to at least w.Token. It returns the previous state, or a conflict if the snapshot of tx is
 	// older than that. If w is stale, tx must not commit, because a new row may be below the floor.
 	raise(ctx context.Context, tx Conn, w token.Write) (previous fence, err error)
-	// mark describes the transaction, and sets the idle timeout if there is one.
-	mark(ctx context.Context, tx Conn) (mark, error)
-	// checkMark returns ErrTxDone if the transaction that was marked has ended. If it has to change
-	// settings so that the guard reaches the same tables as at the mark, it returns a function that
-	// changes them back until the transaction ends. Otherwise that function is nil.
-	checkMark(ctx context.Context, tx Conn, m mark) (restoreFunctionSettings func() error, err error)
+	// mark returns an ID for the transaction, and sets the idle timeout if there is one. It also
+	// returns the schema or database in which tx finds the guard's tables, or "" if it finds none.
+	mark(ctx context.Context, tx Conn) (id, tables string, err error)
+	// checkMark returns ErrTxDone if transaction id has ended. Otherwise it returns the schema or
+	// database in which tx now finds the guard's tables, as mark does.
+	checkMark(ctx context.Context, tx Conn, id string) (tables string, err error)
 	// checkActive returns ErrTxDone if the database has ended tx, and is in autocommit mode.
 	checkActive(ctx context.Context, tx Conn) error
 	// readsLatest reports whether each statement of tx is known to see all commits before it.
@@ -74,16 +74,6 @@ type database interface {
 	retryable(err error) bool
 	// notCommitted reports whether a COMMIT error proves that nothing was committed.
 	notCommitted(err error) bool
-}
-
-// A mark describes a transaction before the write function runs.
-type mark struct {
-	id string // identifies the transaction
-
-	// Only PostgreSQL has these.
-	tables     string // the IDs of the tables that the guard's names refer to
-	searchPath string
-	role       string
 }
 
 // database returns the implementation of d, or nil if d is invalid.

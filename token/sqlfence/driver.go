@@ -3,8 +3,6 @@ package sqlfence
 import (
 	"context"
 	"database/sql"
-	"errors"
-	"fmt"
 )
 
 // A Driver adapts a connection pool whose transactions have the type Tx. Only adapters such as
@@ -15,8 +13,7 @@ import (
 type Driver[Tx any] interface {
 	// Conn runs statements outside any transaction.
 	Conn
-	// Begin starts a transaction. On PostgreSQL, it should not use SET LOCAL for a setting that
-	// write functions change too. The guard would restore that value for the whole session.
+	// Begin starts a transaction.
 	Begin(ctx context.Context, options sql.TxOptions) (Tx, error)
 	// Adapt returns the adapter of a transaction that Begin has returned.
 	Adapt(tx Tx) Transaction
@@ -63,60 +60,30 @@ type sqlDriver struct {
 }
 
 func (d sqlDriver) Begin(ctx context.Context, options sql.TxOptions) (*sql.Tx, error) {
-	tx, err := d.db.BeginTx(ctx, &options)
-	if err != nil {
-		return nil, err
-	}
-	if err := d.tables.useDatabase(ctx, tx); err != nil {
-		_ = tx.Rollback()
-		return nil, err
-	}
-	return tx, nil
+	return d.db.BeginTx(ctx, &options)
 }
 
-func (d sqlDriver) Adapt(tx *sql.Tx) Transaction { return sqlTransaction{sqlConn{tx, d.tables}, tx} }
+func (sqlDriver) Adapt(tx *sql.Tx) Transaction { return sqlTransaction{sqlConn{tx}, tx} }
 
 type sqlTransaction struct {
 	sqlConn
 	tx *sql.Tx
 }
 
-// errCommitNotSent is the error of a Commit that has certainly committed nothing.
-var errCommitNotSent = errors.New("not sent")
-
-func (t sqlTransaction) Commit(ctx context.Context) error {
-	// Undo a USE by the write function. errOtherDatabase means that this has worked. After
-	// sql.ErrTxDone, tx.Commit returns the same error.
-	err := t.tables.useDatabase(ctx, t.tx)
-	if err != nil && !errors.Is(err, errOtherDatabase) && !errors.Is(err, sql.ErrTxDone) {
-		return fmt.Errorf("%w: %w", errCommitNotSent, err)
-	}
-	return t.tx.Commit()
-}
+func (t sqlTransaction) Commit(context.Context) error { return t.tx.Commit() }
 
 // If the rollback fails, the connection is lost and the database rolls back anyway.
-func (t sqlTransaction) Rollback(ctx context.Context) {
-	_ = t.tables.useDatabase(ctx, t.tx) // if this does not undo a USE, a later Begin does
-	_ = t.tx.Rollback()
-}
+func (t sqlTransaction) Rollback(context.Context) { _ = t.tx.Rollback() }
 
-// sqlQuerier is a *sql.DB or *sql.Tx.
-type sqlQuerier interface {
-	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
-	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
-}
-
-// sqlConn implements Conn for database/sql.
+// sqlConn implements Conn for a *sql.DB or *sql.Tx.
 type sqlConn struct {
-	conn   sqlQuerier
-	tables *qualifier
+	conn interface {
+		ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+		QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
+	}
 }
 
 func (c sqlConn) Exec(ctx context.Context, statement string, args ...any) (int64, error) {
-	statement, err := c.tables.qualify(ctx, c.conn, statement)
-	if err != nil {
-		return 0, err
-	}
 	result, err := c.conn.ExecContext(ctx, statement, args...)
 	if err != nil {
 		return 0, err
@@ -125,10 +92,6 @@ func (c sqlConn) Exec(ctx context.Context, statement string, args ...any) (int64
 }
 
 func (c sqlConn) Query(ctx context.Context, query string, args, dest []any, row func()) error {
-	query, err := c.tables.qualify(ctx, c.conn, query)
-	if err != nil {
-		return err
-	}
 	rows, err := c.conn.QueryContext(ctx, query, args...)
 	if err != nil {
 		return err

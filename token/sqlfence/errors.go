@@ -25,6 +25,9 @@ var (
 	// no row. The database does not say why. The token may be stale, the row may be missing, or
 	// another condition may be false, such as one that allows each lease only one write.
 	ErrNotWritten = errors.New("sqlfence: no row written")
+	// ErrWrongTables reports that a connection does not find the copy of Palisade's tables that its
+	// [Guard] uses. Nothing was written. The error names the schema or database of that copy.
+	ErrWrongTables = errors.New("sqlfence: wrong tables, so nothing was written")
 	// ErrSchema reports that the tables are newer than [SchemaVersion].
 	ErrSchema = errors.New("sqlfence: unsupported schema")
 )
@@ -45,11 +48,15 @@ func decodeToken(source, resource string, column any) (token.Token, error) {
 // missingTable matches the messages of SQLite, MySQL and PostgreSQL. It checks the name, because an
 // error code would also match the application's tables.
 var missingTable = regexp.MustCompile(
-	`no such table: (main\.)?palisade_|palisade_\w+' doesn't exist|relation "palisade_\w+" does not exist`)
+	`no such table: palisade_|palisade_\w+' doesn't exist|relation "palisade_\w+" does not exist`)
+
+func isMissingTable(err error) bool {
+	return err != nil && missingTable.MatchString(err.Error())
+}
 
 // withMigrateHint adds the remedy to an error about a missing sqlfence table.
 func withMigrateHint(err error) error {
-	if err == nil || !missingTable.MatchString(err.Error()) {
+	if !isMissingTable(err) {
 		return err
 	}
 	return fmt.Errorf("%w; call sqlfence.Migrate to create the tables", err)

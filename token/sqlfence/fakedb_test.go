@@ -141,10 +141,10 @@ func (c fakeConn) run(statement string, args []driver.NamedValue) (result rows, 
 		case postgresLockFloor:
 			result.values = []driver.Value{int64(0)}
 		case postgresMark:
-			result.values = []driver.Value{c.f.txID, "tables", "path", "role", nil}
+			result.values = []driver.Value{c.f.txID, "tables", nil}
 		case postgresCheckMark:
 			if c.f.open != nil && arg(0) == fmt.Sprint(c.f.txID) {
-				result.values = []driver.Value{"tables", "path", "role"}
+				result.values = []driver.Value{"tables"}
 			}
 		case postgresQueries.loadReceipt, postgresQueries.lockReceipt:
 			found, ok := s.operations[[2]string{arg(0).(string), arg(1).(string)}]

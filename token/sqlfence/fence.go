@@ -51,11 +51,7 @@ func Fence(ctx context.Context, tx *sql.Tx, d Dialect, lease token.Lease) error 
 	if tx == nil {
 		return fmt.Errorf("%w: tx is nil", token.ErrInvalid)
 	}
-	conn := sqlConn{conn: tx}
-	if d == SQLite { // on MySQL, Fence uses the current database, which needs no qualifier
-		conn.tables = newQualifier(d)
-	}
-	return FenceWithDriver(ctx, sqlTransaction{conn, tx}, d, lease)
+	return FenceWithDriver(ctx, sqlDriver{}.Adapt(tx), d, lease)
 }
 
 // FenceWithDriver is like [Fence] for the transaction of a [Driver].

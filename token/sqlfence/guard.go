@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/internal/guard"
@@ -73,6 +74,11 @@ func (c Config) check(d Dialect) error {
 // Guard runs fenced transactions in one database. Tx is the type of a transaction: *sql.Tx for
 // [New], or pgx.Tx for pgxfence.New. A Guard is safe for concurrent use, and guards in different
 // processes may share the database. Each resource must always be protected by the same lock key.
+//
+// If several schemas or databases have a copy of Palisade's tables, create a guard for each. A
+// guard writes only to the copy that its first write found, and returns [ErrWrongTables] if a
+// connection does not find that copy. It never changes a session's database, search path or role.
+// [Guard.Read], [Guard.Highest] and [Guard.Receipt] use the copy that their connection finds.
 type Guard[Tx any] struct {
 	driver      Driver[Tx]
 	dialect     Dialect
@@ -81,17 +87,18 @@ type Guard[Tx any] struct {
 	database    database
 	maxAttempts int
 	backoff     func(ctx context.Context, attempt int) error // replaced in tests
+
+	// tables is the schema or database of the guard's copy of the tables, or nil until a
+	// transaction has found one; see tables.go.
+	tables atomic.Pointer[string]
 }
 
 // New returns a guard for db, which must contain the tables created by [Migrate].
 // It does not contact the database. Invalid arguments return [token.ErrInvalid].
-//
-// On MySQL, the guard always uses the tables of the database that is current at its first call.
-// A write fails if its connection is in another database.
 func New(db *sql.DB, d Dialect, c Config) (*Guard[*sql.Tx], error) {
 	var driver Driver[*sql.Tx]
 	if db != nil {
-		driver = sqlDriver{sqlConn{db, newQualifier(d)}, db}
+		driver = sqlDriver{sqlConn{db}, db}
 	}
 	return NewWithDriver(driver, d, c)
 }
@@ -136,24 +143,22 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // The function fn must write only through tx, return every error from it, and
 // neither commit nor roll back. On MySQL it must not run DDL, which commits. It
 // runs again after a conflict, so it must have no other side effects. If it fails
-// or panics, the transaction is rolled back. If it selects another schema or database, the guard
-// goes on using the tables with which it began. On PostgreSQL, fn should do that only with SET
-// LOCAL. If fn mixes SET and SET LOCAL, the guard can miss the change, and a retry can then
-// write again; see "Several schemas" in docs/fencing/sql.md.
+// or panics, the transaction is rolled back. On PostgreSQL, it may select another schema with SET
+// LOCAL, if the search path still finds the guard's tables first. On MySQL, it must not run USE.
+// See "Several schemas" in docs/fencing/sql.md.
 //
 // Besides errors from fn, the database and ctx (including its cause), Do returns:
 //   - a [*token.StaleError] if the token is below the fence;
 //   - [token.ErrInvalid] if lease is shared or of a semaphore, or another argument is invalid;
 //   - [token.ErrUnknownOutcome] if the result of the commit is unknown;
-//   - [ErrContended], [ErrCorrupt] or [ErrTxDone].
+//   - [ErrContended], [ErrCorrupt], [ErrTxDone] or [ErrWrongTables].
 //
 // Any error other than ErrUnknownOutcome and ErrTxDone means that nothing was written. The fence is
 // then unchanged too, with one exception. If the previous holder has used DoConcurrent, or keeps
 // causing conflicts, Do may first commit the raise alone, as [Guard.Accept] does.
 //
 // Do runs up to two statements more than [Fence], or four on MySQL. An idempotency key adds two for
-// each lock key, or three on MySQL. On PostgreSQL, three more follow if fn hides the guard's tables
-// with another search path.
+// each lock key, or three on MySQL.
 func (g *Guard[Tx]) Do(ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) error) error {
 	_, err := g.DoWithReceipt(ctx, lease, withEmptyValue(fn))
 	return err
@@ -337,12 +342,12 @@ func (g *Guard[Tx]) Receipt(
 func (g *Guard[Tx]) raiseAndApply(
 	ctx context.Context, writes []token.Write, fn func(context.Context, Tx) ([]byte, error),
 ) (receipt token.Receipt, raised bool, err error) {
-	err = g.transaction(ctx, g.isolation, func(native Tx, tx Conn) error {
+	err = g.transaction(ctx, g.isolation, func(tx markedTx[Tx]) error {
 		if err := raiseBeforeReads(ctx, g.database, tx, writes); err != nil {
 			return err
 		}
 		raised = true
-		receipt, err = g.applyOnce(ctx, native, writes, fn, func() error { return nil })
+		receipt, err = g.applyOnce(ctx, tx, writes, fn)
 		return err
 	})
 	return receipt, raised, err
@@ -372,7 +377,7 @@ func (g *Guard[Tx]) write(
 	}
 	if errors.Is(err, token.ErrStale) {
 		for _, w := range idempotentWrites(writes) {
-			receipt, found, err := g.Receipt(ctx, w.Resource, w.IdempotencyKey)
+			receipt, found, err := g.ownReceipt(ctx, w)
 			if err != nil || found {
 				return receipt, err
 			}
@@ -381,31 +386,34 @@ func (g *Guard[Tx]) write(
 	return token.Receipt{}, err
 }
 
+// ownReceipt is like Receipt, but uses a transaction, so that it fails in another copy of the
+// tables. A receipt from there would report success for work that was never applied.
+func (g *Guard[Tx]) ownReceipt(ctx context.Context, w token.Write) (receipt token.Receipt, found bool, err error) {
+	err = g.retryOwnTransaction(ctx, func(tx Conn) (err error) {
+		receipt, found, err = queryReceipt(ctx, tx, g.queries.loadReceipt, w)
+		return err
+	})
+	if err != nil {
+		return token.Receipt{}, false, err
+	}
+	return receipt, found, nil
+}
+
 // MaxValueBytes is the maximum length of the value returned by a write function.
 const MaxValueBytes = 64 << 10
 
-// applyOnce calls fn and records its receipt, unless there is one already. In both cases it then
-// calls afterWrite, which can use the guard's tables whatever fn has changed in the connection.
+// applyOnce calls fn and records its receipt, unless there is one already.
 func (g *Guard[Tx]) applyOnce(
-	ctx context.Context, native Tx, writes []token.Write, fn func(context.Context, Tx) ([]byte, error),
-	afterWrite func() error,
+	ctx context.Context, tx markedTx[Tx], writes []token.Write, fn func(context.Context, Tx) ([]byte, error),
 ) (token.Receipt, error) {
-	tx := g.driver.Adapt(native)
-	mark, err := g.database.mark(ctx, tx)
-	if err != nil {
-		return token.Receipt{}, fmt.Errorf("sqlfence: before the write function: %w", err)
-	}
 	keyed := idempotentWrites(writes)
 	for _, w := range keyed {
 		receipt, found, err := g.lockReceipt(ctx, tx, w)
-		if err != nil {
-			return token.Receipt{}, err
-		}
-		if found {
-			return receipt, afterWrite()
+		if err != nil || found {
+			return receipt, err
 		}
 	}
-	value, err := fn(ctx, native)
+	value, err := fn(ctx, tx.native)
 	if err != nil {
 		return token.Receipt{}, err
 	}
@@ -415,7 +423,7 @@ func (g *Guard[Tx]) applyOnce(
 	}
 	// If fn ended the transaction, or ignored an error that ended it, the locks are gone, and a
 	// newer holder may have written. We must not record a receipt and report success.
-	restoreFunctionSettings, err := g.database.checkMark(ctx, tx, mark)
+	tables, err := g.database.checkMark(ctx, tx, tx.id)
 	err = wrapTxDone(err)
 	if errors.Is(err, ErrTxDone) && ctx.Err() == nil {
 		return token.Receipt{}, fmt.Errorf("%w; the write function must not commit, roll back or ignore an error, "+
@@ -424,24 +432,16 @@ func (g *Guard[Tx]) applyOnce(
 	if err != nil {
 		return token.Receipt{}, fmt.Errorf("sqlfence: after the write function: %w", err)
 	}
+	if err := g.checkTables(tables); err != nil {
+		return token.Receipt{}, fmt.Errorf("after the write function: %w", err)
+	}
 	if value == nil {
 		value = []byte{} // nil would be NULL
 	}
 	for _, w := range keyed {
-		rows, err := tx.Exec(ctx, g.queries.saveReceipt, int64(w.Token), value, w.Resource, string(w.IdempotencyKey))
+		_, err := tx.Exec(ctx, g.queries.saveReceipt, int64(w.Token), value, w.Resource, string(w.IdempotencyKey))
 		if err != nil {
 			return token.Receipt{}, fmt.Errorf("sqlfence: save receipt: %w", wrapTxDone(err))
-		}
-		if rows == 0 { // on MySQL, a temporary table hides even a qualified name
-			return token.Receipt{}, fmt.Errorf("sqlfence: save receipt: %w", errTablesHidden)
-		}
-	}
-	if err := afterWrite(); err != nil {
-		return token.Receipt{}, err
-	}
-	if restoreFunctionSettings != nil {
-		if err := restoreFunctionSettings(); err != nil {
-			return token.Receipt{}, fmt.Errorf("sqlfence: restore the write function's settings: %w", wrapTxDone(err))
 		}
 	}
 	return token.Receipt{Token: writes[0].Token, Value: nilIfEmpty(value)}, nil

@@ -106,30 +106,63 @@ func (mysql) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
 	return previous, err
 }
 
-// mark sets a savepoint, which is lost if a deadlock or DDL ends the transaction. The name is
-// unique because a write function may call Fence, and MySQL replaces a savepoint of the same name.
-func (mysql) mark(ctx context.Context, tx Conn) (mark, error) {
-	savepoint := fmt.Sprintf("palisade_%x", rand.Uint64())
-	return mark{id: savepoint}, execAll(ctx, tx, `SAVEPOINT `+savepoint)
+// mark sets a savepoint, which is lost if a deadlock or DDL ends the transaction.
+func (mysql) mark(ctx context.Context, tx Conn) (id, tables string, err error) {
+	id, err = mysqlSavepoint(ctx, tx)
+	if err != nil {
+		return "", "", err
+	}
+	tables, err = mysqlFindTables(ctx, tx)
+	return id, tables, err
 }
 
-func (mysql) checkMark(ctx context.Context, tx Conn, m mark) (func() error, error) {
-	const noSavepoint = 1305 // ER_SP_DOES_NOT_EXIST
-	_, err := tx.Exec(ctx, `RELEASE SAVEPOINT `+m.id)
-	if mysqlNumber(err) == noSavepoint {
-		return nil, fmt.Errorf("%w: %w", ErrTxDone, err)
+func (mysql) checkMark(ctx context.Context, tx Conn, id string) (tables string, err error) {
+	if err := mysqlRelease(ctx, tx, id); err != nil {
+		return "", err
 	}
-	return nil, err
+	return mysqlFindTables(ctx, tx)
 }
 
 // checkActive relies on a savepoint not outlasting its statement in autocommit mode.
-func (m mysql) checkActive(ctx context.Context, tx Conn) error {
-	mark, err := m.mark(ctx, tx)
+func (mysql) checkActive(ctx context.Context, tx Conn) error {
+	savepoint, err := mysqlSavepoint(ctx, tx)
 	if err != nil {
 		return err
 	}
-	_, err = m.checkMark(ctx, tx, mark)
+	return mysqlRelease(ctx, tx, savepoint)
+}
+
+// mysqlSavepoint sets a savepoint, and returns its name. The name is unique because a write
+// function may call Fence, and MySQL replaces a savepoint of the same name.
+func mysqlSavepoint(ctx context.Context, tx Conn) (string, error) {
+	savepoint := fmt.Sprintf("palisade_%x", rand.Uint64())
+	return savepoint, execAll(ctx, tx, `SAVEPOINT `+savepoint)
+}
+
+// mysqlRelease releases a savepoint, or returns ErrTxDone if its transaction has ended.
+func mysqlRelease(ctx context.Context, tx Conn, savepoint string) error {
+	const noSavepoint = 1305 // ER_SP_DOES_NOT_EXIST
+	_, err := tx.Exec(ctx, `RELEASE SAVEPOINT `+savepoint)
+	if mysqlNumber(err) == noSavepoint {
+		return fmt.Errorf("%w: %w", ErrTxDone, err)
+	}
 	return err
+}
+
+// mysqlFindTables returns the current database, or "" if tx finds no palisade_fence there.
+//
+// The query reads no row, because that would take the transaction's snapshot. At repeatable read, a
+// transaction that then waited for the fence would always have a conflict; see raise.
+func mysqlFindTables(ctx context.Context, tx Conn) (name string, err error) {
+	const query = `SELECT database(), count(*) FROM palisade_fence WHERE false`
+	_, err = queryRow(ctx, tx, query, nil, &name, new(int))
+	switch mysqlNumber(err) {
+	case 1046, // ER_NO_DB_ERROR
+		1142, // ER_TABLEACCESS_DENIED_ERROR
+		1146: // ER_NO_SUCH_TABLE
+		return "", nil
+	}
+	return name, err
 }
 
 // readsLatest is false because MySQL's variables show only the isolation level of the session.

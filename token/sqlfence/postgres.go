@@ -41,27 +41,20 @@ WHERE resource = $1 AND token = $2 AND pg_try_advisory_xact_lock_shared(` + advi
 }()
 
 const (
-	// postgresTables returns the IDs of the guard's tables as one string.
-	postgresTables = `ARRAY[to_regclass('palisade_fence'), to_regclass('palisade_floor'),
-to_regclass('palisade_operation'), to_regclass('palisade_registration')]::oid[]::text`
-
-	// These read and change the settings that decide which table a name refers to.
-	postgresSettings = `current_setting('search_path'), current_setting('role')`
-	postgresSetLocal = `SELECT set_config('search_path', $1, true), set_config('role', $2, true)`
-	// postgresSetForSession skips a setting that has the value already, because that value may be
-	// local to the transaction.
-	postgresSetForSession = `SELECT
-CASE WHEN current_setting('search_path') <> $1 THEN set_config('search_path', $1, false) END,
-CASE WHEN current_setting('role') <> $2 THEN set_config('role', $2, false) END`
+	// postgresTables returns the name of the schema in which the session finds the guard's tables.
+	// It returns a list if they are in several, and '' if there are none. The IDs of the tables
+	// would not do, because they change when a backup is restored.
+	postgresTables = `(SELECT coalesce(string_agg(DISTINCT relnamespace::regnamespace::text, ', '), '')
+FROM pg_class WHERE oid IN (to_regclass('palisade_fence'), to_regclass('palisade_floor'),
+to_regclass('palisade_operation'), to_regclass('palisade_registration')))`
 
 	// postgresMark also stores the idle timeout in palisade.idle_timeout. If the write function
 	// then calls Fence for a second lease, that call does not replace Config.IdleTimeout by the
 	// default.
-	postgresMark = `SELECT txid_current()::text, ` + postgresTables + `, ` + postgresSettings + `,
+	postgresMark = `SELECT txid_current()::text, ` + postgresTables + `,
 set_config('palisade.idle_timeout', ` + postgresIdleSetting + `, true)
 WHERE ` + postgresSetTimeouts + ` IS NOT NULL`
-	postgresCheckMark = `SELECT ` + postgresTables + `, ` + postgresSettings + `
-WHERE txid_current_if_assigned()::text = $1`
+	postgresCheckMark = `SELECT ` + postgresTables + ` WHERE txid_current_if_assigned()::text = $1`
 
 	// postgresRaise never returns an old fence. If it has to wait for a writer, it then updates the
 	// new row at read committed, and fails with SQLSTATE 40001 at higher isolation levels.
@@ -122,46 +115,17 @@ func (p postgres) idleSetting() string {
 	return strconv.FormatInt(p.idleTimeout.Milliseconds(), 10) + "ms"
 }
 
-func (p postgres) mark(ctx context.Context, tx Conn) (m mark, err error) {
-	_, err = queryRow(ctx, tx, postgresMark, []any{p.idleSetting()}, &m.id, &m.tables, &m.searchPath, &m.role, new(any))
-	return m, err
+func (p postgres) mark(ctx context.Context, tx Conn) (id, tables string, err error) {
+	_, err = queryRow(ctx, tx, postgresMark, []any{p.idleSetting()}, &id, &tables, new(any))
+	return id, tables, err
 }
 
-// checkMark restores the search path and the role if the guard's names no longer refer to the same
-// tables. The role matters because the path may contain "$user".
-//
-// It restores them for the session. If the write function has used SET without LOCAL, the next call
-// on this connection would otherwise begin with the other tables. The returned function applies the
-// write function's settings again with SET LOCAL, because deferred triggers run at the commit.
-func (postgres) checkMark(ctx context.Context, tx Conn, m mark) (func() error, error) {
-	changed, err := postgresReadMark(ctx, tx, m.id)
-	if err != nil || changed.tables == m.tables {
-		return nil, err
-	}
-	if _, err := tx.Exec(ctx, postgresSetForSession, m.searchPath, m.role); err != nil {
-		return nil, err
-	}
-	restored, err := postgresReadMark(ctx, tx, m.id)
-	if err != nil {
-		return nil, err
-	}
-	if restored.tables != m.tables { // for example, because of a temporary table
-		return nil, errTablesHidden
-	}
-	return func() error {
-		_, err := tx.Exec(ctx, postgresSetLocal, changed.searchPath, changed.role)
-		return err
-	}, nil
-}
-
-// postgresReadMark describes the present state of transaction id, or returns ErrTxDone.
-func postgresReadMark(ctx context.Context, tx Conn, id string) (mark, error) {
-	m := mark{id: id}
-	same, err := queryRow(ctx, tx, postgresCheckMark, []any{id}, &m.tables, &m.searchPath, &m.role)
+func (postgres) checkMark(ctx context.Context, tx Conn, id string) (tables string, err error) {
+	same, err := queryRow(ctx, tx, postgresCheckMark, []any{id}, &tables)
 	if err == nil && !same {
-		return mark{}, ErrTxDone
+		return "", ErrTxDone
 	}
-	return m, err
+	return tables, err
 }
 
 // checkActive needs no statement, because PostgreSQL never leaves a transaction by itself. After an
@@ -177,7 +141,8 @@ func (postgres) readsLatest(ctx context.Context, tx Conn) (bool, error) {
 // statement has failed, PostgreSQL has discarded those already, and the session's settings apply.
 func (postgres) restart(ctx context.Context, tx Conn) error {
 	var path, role string
-	known, err := queryRow(ctx, tx, `SELECT `+postgresSettings, nil, &path, &role)
+	const readSettings = `SELECT current_setting('search_path'), current_setting('role')`
+	known, err := queryRow(ctx, tx, readSettings, nil, &path, &role)
 	if err != nil && sqlState(err) != postgresInFailedTransaction {
 		return err
 	}
@@ -186,7 +151,8 @@ func (postgres) restart(ctx context.Context, tx Conn) error {
 	if err != nil || !known {
 		return err
 	}
-	_, err = tx.Exec(ctx, postgresSetLocal, path, role)
+	const setLocal = `SELECT set_config('search_path', $1, true), set_config('role', $2, true)`
+	_, err = tx.Exec(ctx, setLocal, path, role)
 	return err
 }
 

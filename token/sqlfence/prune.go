@@ -168,9 +168,6 @@ func (p *pruner[Tx]) flush(ctx context.Context, bucket int64) error {
 // deleteBatch skips locked rows. If it waited for a long transaction, others would wait for the
 // rows that it has locked already.
 func (p *pruner[Tx]) deleteBatch(ctx context.Context, tx Conn, bucket int64) (int64, error) {
-	if _, err := p.database.mark(ctx, tx); err != nil { // for the idle timeout
-		return 0, err
-	}
 	var floor int64
 	locked, err := queryRow(ctx, tx, p.queries.tryLockFloor, []any{bucket}, &floor)
 	if err != nil || !locked {
@@ -240,9 +237,6 @@ func (g *Guard[Tx]) PruneReceipts(ctx context.Context, age time.Duration) (int64
 		// the rows that it scans. If it then waited for the receipt of an open job, no other key
 		// could insert a receipt into those gaps until that job had ended.
 		err := g.retryOwnTransaction(ctx, func(tx Conn) (err error) {
-			if _, err := g.database.mark(ctx, tx); err != nil { // for the idle timeout
-				return err
-			}
 			rows, err = tx.Exec(ctx, g.queries.pruneReceipts, milliseconds, MaxPruneRows)
 			return err
 		})

@@ -50,18 +50,19 @@ func (sqlite) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) 
 }
 
 // mark sets a savepoint. SQLite rolls back on some errors and then runs later statements in
-// autocommit mode.
-func (sqlite) mark(ctx context.Context, tx Conn) (mark, error) {
+// autocommit mode. It reports no database, because SQLite always searches main before an attached
+// one.
+func (sqlite) mark(ctx context.Context, tx Conn) (id, tables string, err error) {
 	const savepoint = "palisade"
-	return mark{id: savepoint}, execAll(ctx, tx, `SAVEPOINT `+savepoint)
+	return savepoint, "", execAll(ctx, tx, `SAVEPOINT `+savepoint)
 }
 
-func (sqlite) checkMark(ctx context.Context, tx Conn, m mark) (func() error, error) {
-	_, err := tx.Exec(ctx, `RELEASE `+m.id)
+func (sqlite) checkMark(ctx context.Context, tx Conn, id string) (tables string, err error) {
+	_, err = tx.Exec(ctx, `RELEASE `+id)
 	if sqliteCode(err) == codeGeneric { // no such savepoint
-		return nil, fmt.Errorf("%w: %w", ErrTxDone, err)
+		return "", fmt.Errorf("%w: %w", ErrTxDone, err)
 	}
-	return nil, err
+	return "", err
 }
 
 // checkActive returns ErrTxDone if SQLite has already rolled back tx. A savepoint cannot show this,

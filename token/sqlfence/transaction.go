@@ -21,18 +21,32 @@ func (g *Guard[Tx]) retryOwnTransaction(ctx context.Context, work func(Conn) err
 // that after waiting for a lock, it sees the other transaction's changes instead of conflicting.
 func (g *Guard[Tx]) ownTransaction(ctx context.Context, work func(Conn) error) error {
 	level := g.dialect.nearestLevel(sql.LevelReadCommitted)
-	return g.transaction(ctx, level, func(_ Tx, tx Conn) error { return work(tx) })
+	return g.transaction(ctx, level, func(tx markedTx[Tx]) error { return work(tx) })
+}
+
+// A markedTx is a transaction that has found the guard's copy of the tables.
+type markedTx[Tx any] struct {
+	Conn
+	native Tx
+	id     string // from database.mark
 }
 
 // transaction runs work once and commits if it succeeds. Otherwise it rolls back, even on a panic.
-func (g *Guard[Tx]) transaction(ctx context.Context, level sql.IsolationLevel, work func(Tx, Conn) error) error {
+func (g *Guard[Tx]) transaction(ctx context.Context, level sql.IsolationLevel, work func(markedTx[Tx]) error) error {
 	native, err := g.driver.Begin(ctx, sql.TxOptions{Isolation: level})
 	if err != nil {
 		return fmt.Errorf("sqlfence: begin: %w", err)
 	}
 	tx := g.driver.Adapt(native)
 	defer tx.Rollback(ctx)
-	if err := work(native, tx); err != nil {
+	id, tables, err := g.database.mark(ctx, tx)
+	if err != nil {
+		return fmt.Errorf("sqlfence: begin: %w", err)
+	}
+	if err := g.checkTables(tables); err != nil {
+		return err
+	}
+	if err := work(markedTx[Tx]{Conn: tx, native: native, id: id}); err != nil {
 		return withBlockedHint(err)
 	}
 	if ctx.Err() != nil {
@@ -42,7 +56,7 @@ func (g *Guard[Tx]) transaction(ctx context.Context, level sql.IsolationLevel, w
 	switch {
 	case err == nil:
 		return nil
-	case g.database.notCommitted(err), errors.Is(err, errCommitNotSent):
+	case g.database.notCommitted(err):
 		return fmt.Errorf("sqlfence: commit: %w", err)
 	case errors.Is(err, sql.ErrTxDone) && ctx.Err() != nil:
 		// The context ended after the check above, and database/sql rolled back.
@@ -87,7 +101,7 @@ func (g *Guard[Tx]) retry(ctx context.Context, attempt func() error) (err error)
 		err := attempt()
 		switch {
 		case err == nil || !isConflict(g.database, err):
-			return withMigrateHint(err)
+			return g.withTablesHint(err)
 		case n >= g.maxAttempts:
 			return fmt.Errorf("%w after %d attempts: %w", ErrContended, n, err)
 		}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
-	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -17,16 +16,13 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// mysqlQualifier matches the name of the database that a guard puts before its tables.
-var mysqlQualifier = regexp.MustCompile("`\\w+`\\.")
-
 // The tests in this file act between two statements of one call.
 
 // before returns f with another pool and guard, which call hook before each statement that begins
 // with prefix. The hook's argument runs a statement on the same connection.
 func (f fixture) before(t *testing.T, fc *faultyConnector, prefix string, hook func(exec func(string))) fixture {
 	fc.before = func(conn driver.Conn, statement string) {
-		if !strings.HasPrefix(mysqlQualifier.ReplaceAllString(statement, ""), prefix) {
+		if !strings.HasPrefix(statement, prefix) {
 			return
 		}
 		hook(func(statement string) {
@@ -61,6 +57,20 @@ func TestDo_StopsHolderThatAlwaysConflicts(t *testing.T) {
 		require.NoError(t, err)
 		require.ErrorIs(t, old, token.ErrStale)
 	})
+}
+
+// The guard's first statements must not take the snapshot, or each wait for the fence would end in
+// a conflict.
+func TestMySQL_DoTakesSnapshotAfterLockingFence(t *testing.T) {
+	f, fc := openFaulty(t, target{dialect: sqlfence.MySQL, level: sql.LevelRepeatableRead})
+	var attempts int
+	waiter := f.before(t, fc, "INSERT INTO palisade_fence", func(func(string)) {
+		attempts++
+		f.accept(t, "document", 5)
+	})
+	_, err := waiter.guard.DoWithReceipt(t.Context(), document(5), nothing)
+	require.NoError(t, err)
+	require.Equal(t, 1, attempts)
 }
 
 func TestDoConcurrent_SuccessorWaitsForCommit(t *testing.T) {

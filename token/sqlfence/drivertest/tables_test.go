@@ -3,20 +3,20 @@ package drivertest
 import (
 	"context"
 	"database/sql"
-	"strings"
+	"database/sql/driver"
 	"testing"
 
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/sqlfence"
-	"github.com/palisade-go/palisade/token/sqlfence/pgxfence"
 )
 
 // repeatedWrite is the write that the tests in this file make several times.
 var repeatedWrite = token.Write{Resource: "document", Token: 5, IdempotencyKey: "once"}
+
+var mysqlDefault = target{"MySQL", sqlfence.MySQL, sql.LevelDefault, openMySQL(nil)}
 
 // onOneConnection runs test for Do and for DoConcurrent. The pool has one connection, so each call
 // finds what the previous one has left in the session.
@@ -53,6 +53,43 @@ func (f fixture) queryString(t *testing.T, query string) string {
 	return s
 }
 
+// onBothServers runs onOneConnection on PostgreSQL and MySQL.
+func onBothServers(t *testing.T, test func(t *testing.T, f fixture, write writeFunc)) {
+	for _, tgt := range []target{postgresAt(sql.LevelDefault), mysqlDefault} {
+		t.Run(tgt.name, func(t *testing.T) { onOneConnection(t, tgt, test) })
+	}
+}
+
+// schema returns the current schema or database of a connection of f.
+func (f fixture) schema(t *testing.T) string {
+	t.Helper()
+	if f.dialect == sqlfence.MySQL {
+		return f.queryString(t, `SELECT database()`)
+	}
+	return f.queryString(t, `SELECT current_schema()`)
+}
+
+// use returns the statement that selects the schema or database of f for a session.
+func (f fixture) use(t *testing.T) string {
+	t.Helper()
+	if f.dialect == sqlfence.MySQL {
+		return `USE ` + f.schema(t)
+	}
+	return `SET search_path = ` + f.schema(t)
+}
+
+// committedState is like dbState, but uses a new connection, which is in the schema of f.
+func (f fixture) committedState(t *testing.T) dbState {
+	t.Helper()
+	f.db = f.connect(t)
+	return f.dbState(t)
+}
+
+// emptySchema returns a schema or database that has no tables.
+func emptySchema(t *testing.T, tgt target) fixture {
+	return fixture{target: tgt, db: tgt.open(t)(t)}
+}
+
 // requireAppliedOnce makes repeatedWrite three times, with a function that increments the counter
 // and then runs statements.
 func (f fixture) requireAppliedOnce(t *testing.T, write writeFunc, statements ...string) {
@@ -63,155 +100,222 @@ func (f fixture) requireAppliedOnce(t *testing.T, write writeFunc, statements ..
 		require.NoError(t, err)
 		require.Equal(t, call > 0, receipt.Replayed, "call %d is replayed", call)
 	}
-	f.db = f.connect(t)
-	require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.dbState(t))
+	require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.committedState(t))
 }
 
-func TestDo_FunctionChangesSearchPath(t *testing.T) {
-	for _, set := range []string{"SET LOCAL", "SET"} {
-		t.Run(set, func(t *testing.T) {
-			onOneConnection(t, postgresAt(sql.LevelDefault), func(t *testing.T, f fixture, write writeFunc) {
-				tenant := newFixture(t, f.target, sqlfence.Config{})
-				schema := tenant.queryString(t, `SELECT current_schema()`)
+// Two tenants share a guard, and the pool selects a schema only when the tenant changes.
+func TestDo_PoolSelectsAnotherCopy(t *testing.T) {
+	onBothServers(t, func(t *testing.T, a fixture, write writeFunc) {
+		b := newFixture(t, a.target, sqlfence.Config{})
+		useA := a.use(t)
+		a.requireAppliedOnce(t, write)
 
-				// This trigger runs at the commit, and must find the tenant's table.
-				tenant.exec(t, `CREATE FUNCTION count_write() RETURNS trigger LANGUAGE plpgsql
-					AS 'BEGIN `+incrementWrites+`; RETURN NULL; END'`)
-				tenant.exec(t, `CREATE CONSTRAINT TRIGGER count_write AFTER INSERT ON parent
-					INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION count_write()`)
+		a.exec(t, b.use(t))
+		_, err := write(t.Context(), document(6), script(incrementWrites))
+		_, retryErr := write(t.Context(), document(6), script(incrementWrites))
+		a.exec(t, incrementWrites) // B's write without Palisade
+		require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, a.committedState(t))
+		require.Equal(t, dbState{writes: 1}, b.dbState(t))
+		require.ErrorIs(t, err, sqlfence.ErrWrongTables)
+		require.ErrorIs(t, retryErr, sqlfence.ErrWrongTables)
+		require.ErrorContains(t, err, "nothing was written: the connection finds the palisade_ tables in "+b.schema(t))
 
-				f.requireAppliedOnce(t, write, set+` search_path = `+schema, `INSERT INTO parent SELECT count(*) FROM parent`)
-				require.Equal(t, dbState{writes: 1}, tenant.dbState(t))
-			})
-		})
-	}
-}
-
-func TestDo_FunctionChangesRole(t *testing.T) {
-	for _, set := range []string{"SET LOCAL", "SET"} {
-		t.Run(set, func(t *testing.T) {
-			onOneConnection(t, postgresAt(sql.LevelDefault), func(t *testing.T, f fixture, write writeFunc) {
-				// The role has the name of the tenant's schema, so "$user" leads there.
-				tenant := newFixture(t, f.target, sqlfence.Config{})
-				role := tenant.queryString(t, `SELECT current_schema()`)
-				tenant.exec(t, `CREATE ROLE `+role+` SUPERUSER`)
-				t.Cleanup(func() { tenant.exec(t, `DROP ROLE `+role) })
-				f.exec(t, `SET search_path = "$user", `+f.queryString(t, `SELECT current_schema()`))
-
-				f.requireAppliedOnce(t, write, set+` ROLE `+role)
-				require.Zero(t, tenant.dbState(t))
-			})
-		})
-	}
-}
-
-// A Driver can give each transaction a role of its own. This test does so with a trigger, which
-// runs when the guard raises the fence.
-func TestDo_LocalRoleDoesNotStayInSession(t *testing.T) {
-	f := newFixture(t, postgresAt(sql.LevelDefault), sqlfence.Config{})
-	f.db.SetMaxOpenConns(1)
-	tenant := newFixture(t, f.target, sqlfence.Config{})
-	schema := tenant.queryString(t, `SELECT current_schema()`)
-	role := schema
-	tenant.exec(t, `CREATE ROLE `+role+` SUPERUSER`)
-	t.Cleanup(func() { tenant.exec(t, `DROP ROLE `+role) })
-	f.exec(t, `CREATE FUNCTION set_role() RETURNS trigger LANGUAGE plpgsql
-		AS 'BEGIN SET LOCAL ROLE `+role+`; RETURN NULL; END'`)
-	f.exec(t, `CREATE TRIGGER set_role AFTER INSERT ON palisade_fence EXECUTE FUNCTION set_role()`)
-
-	_, err := f.guard.DoWithReceipt(t.Context(), repeatedWrite, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
-		var current string
-		require.NoError(t, tx.QueryRowContext(ctx, `SELECT current_user`).Scan(&current))
-		require.Equal(t, role, current)
-		return script(`SET LOCAL search_path = `+schema)(ctx, tx)
+		a.exec(t, useA)
+		_, err = write(t.Context(), document(6), script(incrementWrites))
+		require.NoError(t, err)
 	})
-	require.NoError(t, err)
-	require.Equal(t, "none", f.queryString(t, `SHOW role`))
 }
 
-func TestDo_PgxFunctionChangesSearchPath(t *testing.T) {
-	config, err := pgxpool.ParseConfig("pool_max_conns=1")
-	require.NoError(t, err)
-	config.ConnConfig = inOwnSchema(t, postgresConfig(t))
-	tgt := postgresAt(sql.LevelDefault)
-	tenant := newFixture(t, tgt, sqlfence.Config{})
-	schema := tenant.queryString(t, `SELECT current_schema()`)
-	tgt.open = func(*testing.T) func(*testing.T) *sql.DB { return connectTo(config.ConnConfig) }
-	f := newFixture(t, tgt, sqlfence.Config{})
-	pool, err := pgxpool.NewWithConfig(t.Context(), config)
-	require.NoError(t, err)
-	defer pool.Close()
-	guard, err := pgxfence.New(pool, sqlfence.Config{})
-	require.NoError(t, err)
+// The guard cannot know that its first connection is wrong. It must not let that connection decide
+// against which fence the other connections are checked.
+func TestDo_FirstConnectionFindsAnotherCopy(t *testing.T) {
+	onBothServers(t, func(t *testing.T, f fixture, write writeFunc) {
+		own := f.schema(t)
+		useOwn := f.use(t)
+		require.NoError(t, newGuard(t, f.target, f.db, sqlfence.Config{}).Accept(t.Context(), document(9)))
+		tenant := newFixture(t, f.target, sqlfence.Config{})
+		f.exec(t, tenant.use(t))
+		_, err := write(t.Context(), document(1), nothing)
+		require.NoError(t, err)
 
-	for range 3 {
-		require.NoError(t, guard.Do(t.Context(), repeatedWrite, func(ctx context.Context, tx pgx.Tx) error {
-			_, err := tx.Exec(ctx, `SET search_path = `+schema+`; `+incrementWrites)
-			return err
-		}))
-	}
-	require.Equal(t, dbState{fence: 5, receipts: 1}, f.dbState(t))
-	require.Equal(t, dbState{writes: 1}, tenant.dbState(t))
+		f.exec(t, useOwn)
+		for range 3 {
+			_, err = write(t.Context(), document(5), script(`UPDATE `+own+`.document SET writes = writes + 1`))
+		}
+		require.Equal(t, dbState{fence: 9}, f.committedState(t))
+		require.Equal(t, own, f.schema(t))
+		require.ErrorIs(t, err, sqlfence.ErrWrongTables)
+	})
 }
 
-func TestDo_FunctionChangesDatabase(t *testing.T) {
-	tgt := target{"MySQL", sqlfence.MySQL, sql.LevelDefault, openMySQL(nil)}
-	onOneConnection(t, tgt, func(t *testing.T, f fixture, write writeFunc) {
-		tenant := newFixture(t, tgt, sqlfence.Config{})
-		own := f.queryString(t, `SELECT database()`)
-		useTenant := `USE ` + tenant.queryString(t, `SELECT database()`)
-		_, err := write(t.Context(), repeatedWrite, script(useTenant, `SELECT missing`))
-		require.Error(t, err)
-		require.Equal(t, own, f.queryString(t, `SELECT database()`), "after a rollback")
+func TestDo_ConnectionFindsNoCopy(t *testing.T) {
+	onBothServers(t, func(t *testing.T, f fixture, write writeFunc) {
+		own := f.schema(t)
+		useOwn := f.use(t)
+		useEmpty := emptySchema(t, f.target).use(t)
 
-		f.requireAppliedOnce(t, write, useTenant)
-		require.Equal(t, own, f.queryString(t, `SELECT database()`), "after a commit")
+		// The guard has no copy yet, and must not choose this schema.
+		f.exec(t, useEmpty)
+		_, err := write(t.Context(), repeatedWrite, nothing)
+		require.ErrorContains(t, err, "call sqlfence.Migrate to create the tables")
+		f.exec(t, useOwn)
+		f.requireAppliedOnce(t, write)
+
+		f.exec(t, useEmpty)
+		_, err = write(t.Context(), repeatedWrite, nothing)
+		require.ErrorIs(t, err, sqlfence.ErrWrongTables)
+		require.Regexp(t, `does not find the palisade_ tables; keep (schema )?`+own, err.Error())
+	})
+}
+
+// A new holder relies on Accept to stop the previous one. The tenant's fence must not make a token
+// look stale either.
+func TestGuard_OtherWritesRefuseAnotherCopy(t *testing.T) {
+	onBothServers(t, func(t *testing.T, f fixture, write writeFunc) {
+		tenant := newFixture(t, f.target, sqlfence.Config{})
+		tenant.requireAppliedOnce(t, tenant.guard.DoWithReceipt)
+		tenant.accept(t, "document", 9)
+		f.accept(t, "document", 1)
+		f.exec(t, tenant.use(t))
+
+		_, err := write(t.Context(), document(5), nothing)
+		require.ErrorIs(t, err, sqlfence.ErrWrongTables)
+		require.ErrorIs(t, f.guard.Accept(t.Context(), document(10)), sqlfence.ErrWrongTables)
+		reset := token.Reset{Resource: "document", From: 9, To: 2}
+		require.ErrorIs(t, f.guard.ResetFence(t.Context(), reset), sqlfence.ErrWrongTables)
+		_, err = f.guard.PruneReceipts(t.Context(), pruneAge)
+		require.ErrorIs(t, err, sqlfence.ErrWrongTables)
+		require.Equal(t, dbState{fence: 9, receipts: 1, writes: 1}, tenant.dbState(t))
+	})
+}
+
+// After a stale token, the guard looks for a receipt on the next connection that it gets. Here, the
+// function reports that error, and leaves the only connection in the tenant's database.
+func TestDo_StaleTokenReadsNoReceiptOfAnotherCopy(t *testing.T) {
+	onOneConnection(t, mysqlDefault, func(t *testing.T, f fixture, write writeFunc) {
+		tenant := newFixture(t, f.target, sqlfence.Config{})
+		tenant.requireAppliedOnce(t, tenant.guard.DoWithReceipt)
+		_, err := write(t.Context(), repeatedWrite, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+			require.NoError(t, statement(tenant.use(t))(ctx, tx))
+			return nil, token.ErrStale
+		})
+		require.ErrorIs(t, err, sqlfence.ErrWrongTables)
+	})
+}
+
+// On MySQL, the USE outlasts the rollback, so the later calls begin in the tenant's copy.
+func TestDo_FunctionSelectsAnotherCopy(t *testing.T) {
+	onBothServers(t, func(t *testing.T, f fixture, write writeFunc) {
+		tenant := newFixture(t, f.target, sqlfence.Config{})
+		for range 3 {
+			_, err := write(t.Context(), repeatedWrite, script(incrementWrites, tenant.use(t), incrementWrites))
+			require.ErrorIs(t, err, sqlfence.ErrWrongTables)
+		}
+		state := f.committedState(t)
+		require.Zero(t, state.writes)
+		require.Zero(t, state.receipts)
 		require.Zero(t, tenant.dbState(t))
 	})
 }
 
-// The caller may mean the tenant's fence, which is higher than the one that the guard would check.
-func TestDo_ConnectionIsInAnotherDatabase(t *testing.T) {
-	tgt := target{"MySQL", sqlfence.MySQL, sql.LevelDefault, openMySQL(nil)}
-	onOneConnection(t, tgt, func(t *testing.T, f fixture, write writeFunc) {
-		tenant := newFixture(t, tgt, sqlfence.Config{})
-		tenant.accept(t, "document", 9)
-		f.accept(t, "document", 1)
-		f.exec(t, `USE `+tenant.queryString(t, `SELECT database()`))
-		highest, err := f.guard.Highest(t.Context(), "document")
-		require.NoError(t, err)
-		require.EqualValues(t, 1, highest)
+// ErrWrongTables would claim that nothing was written.
+func TestDo_FunctionCommitsAndHidesTables(t *testing.T) {
+	onBothServers(t, func(t *testing.T, f fixture, write writeFunc) {
+		_, err := write(t.Context(), repeatedWrite, script(incrementWrites, `COMMIT`, emptySchema(t, f.target).use(t)))
+		require.ErrorIs(t, err, sqlfence.ErrTxDone)
+		require.NotErrorIs(t, err, sqlfence.ErrWrongTables)
+	})
+}
 
-		_, err = write(t.Context(), repeatedWrite, script(incrementWrites))
-		require.ErrorContains(t, err, "select the database in the data source name")
+func TestDo_FunctionKeepsTablesFirstOnPath(t *testing.T) {
+	onOneConnection(t, postgresAt(sql.LevelDefault), func(t *testing.T, f fixture, write writeFunc) {
+		tenant := newFixture(t, f.target, sqlfence.Config{})
+		tenant.exec(t, `CREATE TABLE invoice (id BIGINT)`)
+		f.requireAppliedOnce(t, write,
+			`SET LOCAL search_path = `+f.schema(t)+`, `+tenant.schema(t), `INSERT INTO invoice VALUES (1)`)
+		require.EqualValues(t, 1, tenant.queryInt(t, `SELECT count(*) FROM invoice`))
+		require.Zero(t, tenant.dbState(t))
+	})
+}
+
+func TestDo_FunctionSelectsRoleWithAnotherCopy(t *testing.T) {
+	onOneConnection(t, postgresAt(sql.LevelDefault), func(t *testing.T, f fixture, write writeFunc) {
+		// The role has the name of the tenant's schema, so "$user" leads there.
+		tenant := newFixture(t, f.target, sqlfence.Config{})
+		role := tenant.schema(t)
+		tenant.exec(t, `CREATE ROLE `+role+` SUPERUSER`)
+		t.Cleanup(func() { tenant.exec(t, `DROP ROLE `+role) })
+		f.exec(t, `SET search_path = "$user", `+f.schema(t))
+
+		_, err := write(t.Context(), repeatedWrite, script(`SET LOCAL ROLE `+role, incrementWrites))
+		require.ErrorIs(t, err, sqlfence.ErrWrongTables)
+		require.Zero(t, tenant.dbState(t))
 		f.requireAppliedOnce(t, write)
-		require.Zero(t, tenant.dbState(t).writes)
 	})
 }
 
-func TestDo_FunctionCreatesTemporaryTable(t *testing.T) {
-	onEach(t, func(t *testing.T, tgt target) {
-		onOneConnection(t, tgt, func(t *testing.T, f fixture, write writeFunc) {
-			create := `CREATE TEMPORARY TABLE palisade_operation (resource varchar(64), operation varchar(64),
-				token bigint, value bytea, at timestamp, PRIMARY KEY (resource, operation))`
-			if f.dialect == sqlfence.SQLite {
-				f.requireAppliedOnce(t, write, create)
-				return
-			}
-			if f.dialect == sqlfence.MySQL {
-				create = strings.Replace(create, "bytea", "blob", 1)
-			}
-			_, err := write(t.Context(), repeatedWrite, script(incrementWrites, create))
-			require.ErrorContains(t, err, "has hidden one of the guard's tables")
-			require.Zero(t, f.dbState(t).writes)
-		})
+// The function's SET LOCAL hides its SET until the commit, so the first call succeeds.
+func TestDo_FunctionMixesSetAndSetLocal(t *testing.T) {
+	onOneConnection(t, postgresAt(sql.LevelDefault), func(t *testing.T, f fixture, write writeFunc) {
+		tenant := newFixture(t, f.target, sqlfence.Config{})
+		own := f.schema(t)
+		increment := `UPDATE ` + own + `.document SET writes = writes + 1`
+		_, err := write(t.Context(), repeatedWrite, script(increment, tenant.use(t), `SET LOCAL search_path = `+own))
+		require.NoError(t, err)
+
+		_, staleErr := write(t.Context(), document(4), script(increment))
+		_, retryErr := write(t.Context(), repeatedWrite, script(increment))
+		require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.committedState(t))
+		require.Zero(t, tenant.dbState(t))
+		require.ErrorIs(t, staleErr, sqlfence.ErrWrongTables)
+		require.ErrorIs(t, retryErr, sqlfence.ErrWrongTables)
 	})
 }
 
-func TestFence_SQLiteIgnoresTemporaryTable(t *testing.T) {
-	f := newFixture(t, target{"SQLite", sqlfence.SQLite, sql.LevelDefault, openSQLite("wal", 0)}, sqlfence.Config{})
-	f.accept(t, "document", 5)
-	tx := beginSQL(t, f)
-	require.NoError(t, tx.exec(`CREATE TEMPORARY TABLE palisade_fence (resource PRIMARY KEY, token, previous, at)`))
-	require.ErrorIs(t, tx.fence(t.Context(), "document", 4), token.ErrStale)
+// A beginConnector runs a statement at the start of each PostgreSQL transaction.
+type beginConnector struct {
+	driver.Connector
+	statement string
+}
+
+func (c beginConnector) Connect(ctx context.Context) (driver.Conn, error) {
+	conn, err := c.Connector.Connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return beginConn{conn.(*stdlib.Conn), c.statement}, nil
+}
+
+type beginConn struct {
+	*stdlib.Conn
+	statement string
+}
+
+func (c beginConn) BeginTx(ctx context.Context, options driver.TxOptions) (driver.Tx, error) {
+	tx, err := c.Conn.BeginTx(ctx, options)
+	if err != nil {
+		return nil, err
+	}
+	_, err = c.ExecContext(ctx, c.statement, nil)
+	return tx, err
+}
+
+// Behind a transaction pooler, a path that stayed in the session would reach another client.
+func TestDo_LocalPathsDoNotStayInSession(t *testing.T) {
+	tgt := postgresAt(sql.LevelDefault)
+	tenant := emptySchema(t, tgt).schema(t)
+	config := inOwnSchema(t, postgresConfig(t))
+	own := config.RuntimeParams["search_path"]
+	tgt.open = func(*testing.T) func(*testing.T) *sql.DB {
+		connector := beginConnector{stdlib.GetConnector(*config), `SET LOCAL search_path = ` + own + `, ` + tenant}
+		return func(t *testing.T) *sql.DB { return pool(t, sql.OpenDB(connector)) }
+	}
+	f := newFixture(t, tgt, sqlfence.Config{})
+	f.db.SetMaxOpenConns(1)
+
+	_, err := f.guard.DoWithReceipt(t.Context(), repeatedWrite, script(incrementWrites, `SET LOCAL search_path = `+tenant))
+	require.Equal(t, own, f.queryString(t, `SHOW search_path`))
+	require.ErrorIs(t, err, sqlfence.ErrWrongTables)
+	require.ErrorContains(t, err, "keep schema "+own+" on the search_path")
+	require.Zero(t, f.dbState(t))
 }
