@@ -312,6 +312,9 @@ func (c *Coordinator) disconnect() {
 // during Shutdown applies its own, shorter limit, and Shutdown does not report the leases that it
 // ends.
 func (c *Coordinator) Shutdown(ctx context.Context) error {
+	if c == nil {
+		return nilReceiverError("Shutdown", "coordinator")
+	}
 	if _, err := c.drain(ctx); err != nil {
 		return errors.Join(err, c.close(leaveGroups))
 	}
@@ -395,8 +398,12 @@ func (c *Coordinator) waitReleases(ctx context.Context, requests []*leaseState) 
 // an error. The stop continues in the background, and the data directory stays locked
 // until it completes. If the disk fails during the stop, the error wraps member.ErrStorageFailed.
 //
-// Repeated calls return the result of the first.
+// Repeated calls return the result of the first. Close and Shutdown return [ErrInvalid] if c is
+// nil, as it is after a failed Connect.
 func (c *Coordinator) Close() error {
+	if c == nil {
+		return nilReceiverError("Close", "coordinator")
+	}
 	return c.closeAfterHandover(bridge.HandoverElections * c.electionTimeout())
 }
 

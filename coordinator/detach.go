@@ -91,7 +91,7 @@ func WithSecret(secret string) DetachOption {
 //
 // d must be positive and at most 24 hours. Clock drift, restarts, recoveries, policies and quotas
 // affect it as they do [WithMinHold]. A lock-delay starts when the detached lock expires. A lease
-// that uses WithMaxHold cannot be detached.
+// that uses WithMaxHold cannot be detached, and neither can a nil one.
 //
 // Detach blocks for two commits. In an outage it waits until ctx is done or the lease ends. The
 // error wraps the context's error, [ErrInvalid], [ErrPermissionDenied], [ErrLimitExceeded],
@@ -101,6 +101,9 @@ func WithSecret(secret string) DetachOption {
 // then returns the handle with the error, so that the caller can release that lock.
 func (l *Lease) Detach(ctx context.Context, d time.Duration, opts ...DetachOption) (Handle, error) {
 	const op = "Detach"
+	if l == nil {
+		return "", nilReceiverError(op, "lease")
+	}
 	s := l.s
 	part := s.parts[0] // parts no longer changes once a caller has the lease
 	o := detachOptions{secret: s.c.defaultSecret}

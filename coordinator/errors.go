@@ -383,6 +383,12 @@ func rejectionError(e session.Rejected) error {
 	return fmt.Errorf("%w: rejected by the group (code %d): check that all processes run the same version", ErrInvalid, e.Reason)
 }
 
+// nilReceiverError returns the error of the method op for a nil receiver, which it calls name.
+func nilReceiverError(op, name string) error {
+	err := fmt.Errorf("%w: %s is nil: check the error of the call that returned it first", ErrInvalid, name)
+	return &Error{op, "", OutcomeNotApplied, err}
+}
+
 // problems collects validation errors so that they can be reported together.
 type problems []error
 

@@ -113,8 +113,16 @@ var errNilLease = fmt.Errorf("%w: lease is nil", token.ErrInvalid)
 
 // Context returns a context that is canceled when the lease ends, with
 // [Lease.Err] as its cause. It has the values of the context passed to Acquire,
-// but not its deadline or cancellation.
-func (l *Lease) Context() context.Context { return l.s.context() }
+// but not its deadline or cancellation. The context of a nil lease is already canceled, with
+// [ErrInvalid] as its cause.
+func (l *Lease) Context() context.Context {
+	if l == nil { // as in a deferred lease.Release(lease.Context()) after a failed Acquire
+		ctx, cancel := context.WithCancelCause(context.Background())
+		cancel(nilReceiverError("Context", "lease"))
+		return ctx
+	}
+	return l.s.context()
+}
 
 // Bind returns a copy of parent that is also canceled when the lease ends. Call
 // the returned function to free the context's resources; it does not release the
@@ -175,12 +183,16 @@ func (l *Lease) EnsureRemaining(ctx context.Context, d time.Duration) error {
 //
 // Release returns the context's error if ctx is done before the commit, and
 // [ErrUnavailable] if one TTL passes first. In both cases the release continues
-// in the background. It returns [ErrClosed] if the coordinator stops before the commit.
+// in the background. It returns [ErrClosed] if the coordinator stops before the commit,
+// and [ErrInvalid] if l is nil, as it is after a failed Acquire.
 //
 // ctx may derive from [Lease.Context] or [Lease.Bind], although Release itself
 // cancels those contexts. The wait is then limited by ctx's deadline and by the
 // parent passed to Bind.
 func (l *Lease) Release(ctx context.Context) error {
+	if l == nil {
+		return nilReceiverError("Release", "lease")
+	}
 	defer runtime.KeepAlive(l) // until the release has stopped the leak check
 	return l.s.release(ctx)
 }
@@ -196,6 +208,9 @@ func (l *Lease) MarkInterrupted() { l.s.markInterrupted() }
 // may briefly still see the key as locked, so use Release before signaling another
 // process that the key is free.
 func (l *Lease) ReleaseAsync() error {
+	if l == nil {
+		return nilReceiverError("ReleaseAsync", "lease")
+	}
 	defer runtime.KeepAlive(l) // until the release has stopped the leak check
 	return l.s.releaseAsync("ReleaseAsync")
 }
@@ -216,6 +231,14 @@ func newLeaseSet(s *leaseState, err error) (*LeaseSet, error) {
 	return set, nil
 }
 
+// lease returns the Lease that implements s, or nil if s is nil.
+func (s *LeaseSet) lease() *Lease {
+	if s == nil {
+		return nil
+	}
+	return &s.l
+}
+
 // Keys returns the locked keys, sorted and without duplicates.
 func (s *LeaseSet) Keys() []string { return slices.Clone(s.l.s.keys) }
 
@@ -225,24 +248,14 @@ func (s *LeaseSet) Keys() []string { return slices.Clone(s.l.s.keys) }
 func (s *LeaseSet) Token(key string) (token.Token, bool) { return s.l.s.token(key) }
 
 // Writes is like [Lease.Writes] for each exclusive key. It fails if there is none.
-func (s *LeaseSet) Writes() ([]token.Write, error) {
-	if s == nil {
-		return nil, errNilLease
-	}
-	return s.l.Writes()
-}
+func (s *LeaseSet) Writes() ([]token.Write, error) { return s.lease().Writes() }
 
 // Reads is like [Lease.Reads] for each key.
-func (s *LeaseSet) Reads() ([]token.Write, error) {
-	if s == nil {
-		return nil, errNilLease
-	}
-	return s.l.Reads()
-}
+func (s *LeaseSet) Reads() ([]token.Write, error) { return s.lease().Reads() }
 
 // Context returns a context that is canceled when the set is released or lost.
 // See [Lease.Context].
-func (s *LeaseSet) Context() context.Context { return s.l.Context() }
+func (s *LeaseSet) Context() context.Context { return s.lease().Context() }
 
 // Bind returns a copy of parent that is also canceled when the set is released or
 // lost. See [Lease.Bind].
@@ -281,10 +294,10 @@ func (s *LeaseSet) EnsureRemaining(ctx context.Context, d time.Duration) error {
 
 // Release releases all keys; see [Lease.Release]. After a loss it releases the
 // remaining keys in the background and returns [ErrLeaseLost].
-func (s *LeaseSet) Release(ctx context.Context) error { return s.l.Release(ctx) }
+func (s *LeaseSet) Release(ctx context.Context) error { return s.lease().Release(ctx) }
 
 // MarkInterrupted is like [Lease.MarkInterrupted].
 func (s *LeaseSet) MarkInterrupted() { s.l.MarkInterrupted() }
 
 // ReleaseAsync is like Release but does not wait. See [Lease.ReleaseAsync].
-func (s *LeaseSet) ReleaseAsync() error { return s.l.ReleaseAsync() }
+func (s *LeaseSet) ReleaseAsync() error { return s.lease().ReleaseAsync() }

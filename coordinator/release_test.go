@@ -208,3 +208,39 @@ func TestReleaseAsync_PreservesOrder(t *testing.T) {
 		}
 	})
 }
+
+// A caller may defer a release before it checks the error of the call that returned nil.
+func TestRelease_NilReceiver(t *testing.T) {
+	var (
+		lease *coordinator.Lease
+		set   *coordinator.LeaseSet
+		c     *coordinator.Coordinator
+	)
+	ctx := t.Context()
+	for name, release := range map[string]func() error{
+		"Lease.Release":                     func() error { return lease.Release(ctx) },
+		"Lease.Release with its Context":    func() error { return lease.Release(lease.Context()) },
+		"Lease.ReleaseAsync":                func() error { return lease.ReleaseAsync() },
+		"LeaseSet.Release":                  func() error { return set.Release(ctx) },
+		"LeaseSet.Release with its Context": func() error { return set.Release(set.Context()) },
+		"LeaseSet.ReleaseAsync":             func() error { return set.ReleaseAsync() },
+		"Coordinator.Close":                 func() error { return c.Close() },
+		"Coordinator.Shutdown":              func() error { return c.Shutdown(ctx) },
+		"Lease.Detach": func() error {
+			_, err := lease.Detach(ctx, time.Minute)
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var err error
+			require.NotPanics(t, func() { err = release() })
+			require.ErrorIs(t, err, coordinator.ErrInvalid)
+			require.ErrorContains(t, err, "is nil: check the error")
+			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
+		})
+	}
+	t.Run("Lease.Context is canceled", func(t *testing.T) {
+		require.NotPanics(t, func() { ctx = lease.Context() })
+		require.ErrorIs(t, context.Cause(ctx), coordinator.ErrInvalid)
+	})
+}

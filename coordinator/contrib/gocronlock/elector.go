@@ -185,11 +185,15 @@ func (e *Elector) allow() (*term, error) {
 
 // Shutdown stops allowing jobs, waits for those wrapped with Task, and then resigns. If ctx is
 // done first, it returns the context's error, and the remaining steps continue in the background.
+// It returns [coordinator.ErrInvalid] if e is nil.
 //
 // Shut down the scheduler first, then the Elector, and then the Coordinator, whose Shutdown
 // would otherwise wait for the Elector's lease. If the scheduler's Shutdown timed out, jobs that
 // are not wrapped with Task may still be running, and the Elector resigns regardless.
 func (e *Elector) Shutdown(ctx context.Context) error {
+	if e == nil {
+		return fmt.Errorf("gocronlock: %w: elector is nil: check the error of NewElector first", coordinator.ErrInvalid)
+	}
 	e.stop()
 	select {
 	case <-e.done:

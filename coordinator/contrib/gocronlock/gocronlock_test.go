@@ -255,3 +255,8 @@ func TestNewElector_CopiesKey(t *testing.T) {
 		require.NoError(t, lease.Release(t.Context()))
 	})
 }
+
+func TestShutdown_NilReceiver(t *testing.T) {
+	var e *gocronlock.Elector
+	require.ErrorIs(t, e.Shutdown(t.Context()), coordinator.ErrInvalid)
+}

@@ -217,8 +217,11 @@ func (l *Lock) Lease() *coordinator.Lease {
 
 // Release frees the key for the next leader. Call it after the elector and its work have stopped.
 // It blocks and fails like [coordinator.Lease.Release], and does nothing if there has been no
-// lease.
+// lease. It returns [coordinator.ErrInvalid] if l is nil.
 func (l *Lock) Release(ctx context.Context) error {
+	if l == nil {
+		return fmt.Errorf("kubelock: %w: lock is nil: check the error of New first", coordinator.ErrInvalid)
+	}
 	if lease := l.Lease(); lease != nil {
 		return lease.Release(ctx)
 	}

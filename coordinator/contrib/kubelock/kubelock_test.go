@@ -271,3 +271,8 @@ func TestNew_CopiesStrings(t *testing.T) {
 		assert.Equal(t, "pod", l.Identity())
 	})
 }
+
+func TestRelease_NilReceiver(t *testing.T) {
+	var l *kubelock.Lock
+	require.ErrorIs(t, l.Release(t.Context()), coordinator.ErrInvalid)
+}
