@@ -95,8 +95,8 @@ func (g *Guard[Tx]) DoConcurrentWithReceipt(
 				return token.Receipt{}, err
 			}
 		}
-		err = g.transaction(ctx, g.isolation, func(tx markedTx[Tx]) error {
-			receipt, err = g.applyOnce(ctx, tx, writes, fn)
+		err = g.transaction(ctx, g.isolation, func(native Tx, tx Conn, id string) error {
+			receipt, err = g.applyOnce(ctx, native, tx, id, writes, fn)
 			if err != nil {
 				return err
 			}

@@ -342,12 +342,12 @@ func (g *Guard[Tx]) Receipt(
 func (g *Guard[Tx]) raiseAndApply(
 	ctx context.Context, writes []token.Write, fn func(context.Context, Tx) ([]byte, error),
 ) (receipt token.Receipt, raised bool, err error) {
-	err = g.transaction(ctx, g.isolation, func(tx markedTx[Tx]) error {
+	err = g.transaction(ctx, g.isolation, func(native Tx, tx Conn, id string) error {
 		if err := raiseBeforeReads(ctx, g.database, tx, writes); err != nil {
 			return err
 		}
 		raised = true
-		receipt, err = g.applyOnce(ctx, tx, writes, fn)
+		receipt, err = g.applyOnce(ctx, native, tx, id, writes, fn)
 		return err
 	})
 	return receipt, raised, err
@@ -404,7 +404,7 @@ const MaxValueBytes = 64 << 10
 
 // applyOnce calls fn and records its receipt, unless there is one already.
 func (g *Guard[Tx]) applyOnce(
-	ctx context.Context, tx markedTx[Tx], writes []token.Write, fn func(context.Context, Tx) ([]byte, error),
+	ctx context.Context, native Tx, tx Conn, id string, writes []token.Write, fn func(context.Context, Tx) ([]byte, error),
 ) (token.Receipt, error) {
 	keyed := idempotentWrites(writes)
 	for _, w := range keyed {
@@ -413,7 +413,7 @@ func (g *Guard[Tx]) applyOnce(
 			return receipt, err
 		}
 	}
-	value, err := fn(ctx, tx.native)
+	value, err := fn(ctx, native)
 	if err != nil {
 		return token.Receipt{}, err
 	}
@@ -423,7 +423,7 @@ func (g *Guard[Tx]) applyOnce(
 	}
 	// If fn ended the transaction, or ignored an error that ended it, the locks are gone, and a
 	// newer holder may have written. We must not record a receipt and report success.
-	tables, err := g.database.checkMark(ctx, tx, tx.id)
+	tables, err := g.database.checkMark(ctx, tx, id)
 	err = wrapTxDone(err)
 	if errors.Is(err, ErrTxDone) && ctx.Err() == nil {
 		return token.Receipt{}, fmt.Errorf("%w; the write function must not commit, roll back or ignore an error, "+

@@ -108,41 +108,30 @@ func (mysql) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
 
 // mark sets a savepoint, which is lost if a deadlock or DDL ends the transaction.
 func (mysql) mark(ctx context.Context, tx Conn) (id, tables string, err error) {
-	id, err = mysqlSavepoint(ctx, tx)
-	if err != nil {
+	const savepoint = "palisade_mark"
+	if err := execAll(ctx, tx, `SAVEPOINT `+savepoint); err != nil {
 		return "", "", err
 	}
 	tables, err = mysqlFindTables(ctx, tx)
-	return id, tables, err
+	return savepoint, tables, err
 }
 
 func (mysql) checkMark(ctx context.Context, tx Conn, id string) (tables string, err error) {
-	if err := mysqlRelease(ctx, tx, id); err != nil {
-		return "", err
+	if err := execAll(ctx, tx, `RELEASE SAVEPOINT `+id); err != nil {
+		return "", wrapNoSavepoint(err)
 	}
 	return mysqlFindTables(ctx, tx)
 }
 
-// checkActive relies on a savepoint not outlasting its statement in autocommit mode.
+// checkActive relies on a savepoint not outlasting its statement in autocommit mode. The name is not
+// that of mark, because a write function may call Fence, and MySQL would replace mark's savepoint.
 func (mysql) checkActive(ctx context.Context, tx Conn) error {
-	savepoint, err := mysqlSavepoint(ctx, tx)
-	if err != nil {
-		return err
-	}
-	return mysqlRelease(ctx, tx, savepoint)
+	return wrapNoSavepoint(execAll(ctx, tx, `SAVEPOINT palisade_active`, `RELEASE SAVEPOINT palisade_active`))
 }
 
-// mysqlSavepoint sets a savepoint, and returns its name. The name is unique because a write
-// function may call Fence, and MySQL replaces a savepoint of the same name.
-func mysqlSavepoint(ctx context.Context, tx Conn) (string, error) {
-	savepoint := fmt.Sprintf("palisade_%x", rand.Uint64())
-	return savepoint, execAll(ctx, tx, `SAVEPOINT `+savepoint)
-}
-
-// mysqlRelease releases a savepoint, or returns ErrTxDone if its transaction has ended.
-func mysqlRelease(ctx context.Context, tx Conn, savepoint string) error {
+// wrapNoSavepoint adds ErrTxDone to MySQL's error for a savepoint that does not exist.
+func wrapNoSavepoint(err error) error {
 	const noSavepoint = 1305 // ER_SP_DOES_NOT_EXIST
-	_, err := tx.Exec(ctx, `RELEASE SAVEPOINT `+savepoint)
 	if mysqlNumber(err) == noSavepoint {
 		return fmt.Errorf("%w: %w", ErrTxDone, err)
 	}

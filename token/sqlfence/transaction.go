@@ -21,18 +21,12 @@ func (g *Guard[Tx]) retryOwnTransaction(ctx context.Context, work func(Conn) err
 // that after waiting for a lock, it sees the other transaction's changes instead of conflicting.
 func (g *Guard[Tx]) ownTransaction(ctx context.Context, work func(Conn) error) error {
 	level := g.dialect.nearestLevel(sql.LevelReadCommitted)
-	return g.transaction(ctx, level, func(tx markedTx[Tx]) error { return work(tx) })
-}
-
-// A markedTx is a transaction that has found the guard's copy of the tables.
-type markedTx[Tx any] struct {
-	Conn
-	native Tx
-	id     string // from database.mark
+	return g.transaction(ctx, level, func(_ Tx, tx Conn, _ string) error { return work(tx) })
 }
 
 // transaction runs work once and commits if it succeeds. Otherwise it rolls back, even on a panic.
-func (g *Guard[Tx]) transaction(ctx context.Context, level sql.IsolationLevel, work func(markedTx[Tx]) error) error {
+// It calls work only in the guard's copy of the tables, and passes it the ID from database.mark.
+func (g *Guard[Tx]) transaction(ctx context.Context, level sql.IsolationLevel, work func(Tx, Conn, string) error) error {
 	native, err := g.driver.Begin(ctx, sql.TxOptions{Isolation: level})
 	if err != nil {
 		return fmt.Errorf("sqlfence: begin: %w", err)
@@ -46,7 +40,7 @@ func (g *Guard[Tx]) transaction(ctx context.Context, level sql.IsolationLevel, w
 	if err := g.checkTables(tables); err != nil {
 		return err
 	}
-	if err := work(markedTx[Tx]{Conn: tx, native: native, id: id}); err != nil {
+	if err := work(native, tx, id); err != nil {
 		return withBlockedHint(err)
 	}
 	if ctx.Err() != nil {

@@ -164,7 +164,7 @@ func TestCommit_RacingCancelIsDefinite(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
 	f.before = failOn(commit, errors.New("sent"))
 	ctx := &lateCancelContext{Context: context.Background()}
-	err := g.transaction(ctx, sql.LevelDefault, func(tx markedTx[*sql.Tx]) error { return tx.native.Rollback() })
+	err := g.transaction(ctx, sql.LevelDefault, func(tx *sql.Tx, _ Conn, _ string) error { return tx.Rollback() })
 	require.ErrorIs(t, err, sql.ErrTxDone)
 	require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	require.NotErrorIs(t, err, ErrTxDone)
@@ -174,7 +174,7 @@ func TestCommit_RacingCancelIsDefinite(t *testing.T) {
 // statement.
 func TestCommit_ByLeakedGoroutineIsUnknown(t *testing.T) {
 	_, g := fakeGuard(t, Config{})
-	err := g.transaction(context.Background(), sql.LevelDefault, func(tx markedTx[*sql.Tx]) error { return tx.native.Commit() })
+	err := g.transaction(context.Background(), sql.LevelDefault, func(tx *sql.Tx, _ Conn, _ string) error { return tx.Commit() })
 	require.ErrorIs(t, err, token.ErrUnknownOutcome)
 	require.ErrorIs(t, err, ErrTxDone)
 }
