@@ -111,15 +111,11 @@ func openDiskStore(dir string, syncDir func(string) error) (*DiskStore, error) {
 }
 
 // Close waits for running calls of Load and Save and for the present batch of Prune, and unlocks
-// the directory. Later calls return [fs.ErrClosed]. Close may be called more than once. It returns
-// [token.ErrInvalid] if s is nil.
+// the directory. Later calls return [fs.ErrClosed]. Close may be called more than once.
 //
 // Call it only after all guarded handlers have returned. Otherwise another process could open the
 // store, and run a newer holder's write at the same time as one of them.
 func (s *DiskStore) Close() error {
-	if s == nil {
-		return fmt.Errorf("%w: store is nil: check the error of OpenDiskStore first", token.ErrInvalid)
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.lock == nil {

@@ -196,8 +196,3 @@ func TestDiskStore_CopiesStrings(t *testing.T) {
 	reused.Overwrite()
 	requireFence(t, s, "a", 33)
 }
-
-func TestClose_NilReceiver(t *testing.T) {
-	var s *DiskStore
-	require.ErrorIs(t, s.Close(), token.ErrInvalid)
-}

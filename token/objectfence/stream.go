@@ -212,10 +212,5 @@ func (r *Reader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close releases the underlying file or connection. It returns [token.ErrInvalid] if r is nil.
-func (r *Reader) Close() error {
-	if r == nil {
-		return fmt.Errorf("%w: reader is nil: check the error of Guard.Open first", token.ErrInvalid)
-	}
-	return r.body.Close()
-}
+// Close releases the underlying file or connection.
+func (r *Reader) Close() error { return r.body.Close() }

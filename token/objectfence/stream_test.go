@@ -141,8 +141,3 @@ func TestOpen_CopiesResource(t *testing.T) {
 	require.Equal(t, "report", r.resource)
 	require.NoError(t, r.Close())
 }
-
-func TestClose_NilReceiver(t *testing.T) {
-	var r *Reader
-	require.ErrorIs(t, r.Close(), token.ErrInvalid)
-}
