@@ -133,8 +133,7 @@ func commits(name string) series                  { return series{name, clients,
 // fullLoad is the number of leases that the capacity targets require.
 const fullLoad = 1_000_000
 
-// targets are the goals that a report checks. Some compare with the previous build. A target is not
-// a measurement, and some of the figures in docs miss theirs.
+// targets are the goals that a report checks. Some figures in docs do not meet their targets.
 var targets = slices.Concat([]target{
 	{text: "own-1: throughput / previous build", value: rate("own-1", palisade), by: rate("own-1", "previous"), limit: 0.9, atLeast: true},
 	{text: "own-16: throughput / previous build", value: rate("own-16", palisade), by: rate("own-16", "previous"), limit: 0.9, atLeast: true},

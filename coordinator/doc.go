@@ -77,9 +77,8 @@
 //
 // # Arguments
 //
-// Palisade copies every string and slice that it uses after a call returns. A caller may therefore
-// pass strings whose memory it reuses later, as the web framework Fiber does with those of a
-// request.
+// Palisade copies every string and slice that it uses after a call returns, with one exception in
+// [Coordinator.Logger]. A caller may therefore reuse their memory, as the web framework Fiber does.
 //
 // # Errors
 //

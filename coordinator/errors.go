@@ -385,7 +385,7 @@ func rejectionError(e session.Rejected) error {
 
 // nilReceiverError returns the error of the method op for a nil receiver, which it calls name.
 func nilReceiverError(op, name string) error {
-	err := fmt.Errorf("%w: %s is nil: check the error of the call that returned it first", ErrInvalid, name)
+	err := fmt.Errorf("%w: %s is nil: first check the error of the call that returned it", ErrInvalid, name)
 	return &Error{op, "", OutcomeNotApplied, err}
 }
 

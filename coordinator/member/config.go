@@ -274,6 +274,7 @@ const (
 	singleNodeAddress = "single:1"
 )
 
+// withDefaults copies the strings and slices of c, and fills in the defaults.
 func (c Config) withDefaults() Config {
 	for _, s := range []*string{
 		&c.Dir, &c.Cluster, &c.Name, &c.Listen, &c.Advertise, &c.Zone, &c.PolicyFile,

@@ -65,9 +65,9 @@ const refreshInterval = time.Second
 // a [*token.StaleError] although fn has run. Its writes are then rolled back. If fn commits, or
 // runs DDL on MySQL, its writes escape that check, and the error is [ErrTxDone].
 //
-// For one key, DoConcurrent adds four statements, besides those for an idempotency key. The first
-// call of a lease, and one call a second, also run a short transaction of their own. For a lease
-// with a single transaction, Do is cheaper.
+// For one key, DoConcurrent adds four statements, or six on MySQL, besides those for an idempotency
+// key. The first call of a lease, and one call a second, also run a short transaction of their own.
+// For a lease with a single transaction, Do is cheaper.
 //
 // SQLite has only one writer at a time, so there DoConcurrent is the same as Do.
 func (g *Guard[Tx]) DoConcurrent(ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) error) error {

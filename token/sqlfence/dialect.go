@@ -58,7 +58,7 @@ type database interface {
 	// older than that. If w is stale, tx must not commit, because a new row may be below the floor.
 	raise(ctx context.Context, tx Conn, w token.Write) (previous fence, err error)
 	// mark returns an ID for the transaction, and sets the idle timeout if there is one. It also
-	// returns the schema or database in which tx finds the guard's tables, or "" if it finds none.
+	// returns the schema or database in which tx finds the guard's tables, or ""; see checkTables.
 	mark(ctx context.Context, tx Conn) (id, tables string, err error)
 	// checkMark returns ErrTxDone if transaction id has ended. Otherwise it returns the schema or
 	// database in which tx now finds the guard's tables, as mark does.

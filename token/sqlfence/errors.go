@@ -50,13 +50,9 @@ func decodeToken(source, resource string, column any) (token.Token, error) {
 var missingTable = regexp.MustCompile(
 	`no such table: palisade_|palisade_\w+' doesn't exist|relation "palisade_\w+" does not exist`)
 
-func isMissingTable(err error) bool {
-	return err != nil && missingTable.MatchString(err.Error())
-}
-
 // withMigrateHint adds the remedy to an error about a missing sqlfence table.
 func withMigrateHint(err error) error {
-	if !isMissingTable(err) {
+	if err == nil || !missingTable.MatchString(err.Error()) {
 		return err
 	}
 	return fmt.Errorf("%w; call sqlfence.Migrate to create the tables", err)

@@ -75,10 +75,10 @@ func (c Config) check(d Dialect) error {
 // [New], or pgx.Tx for pgxfence.New. A Guard is safe for concurrent use, and guards in different
 // processes may share the database. Each resource must always be protected by the same lock key.
 //
-// If several schemas or databases have a copy of Palisade's tables, create a guard for each. A
-// guard writes only to the copy that its first write found, and returns [ErrWrongTables] if a
-// connection does not find that copy. It never changes a session's database, search path or role.
-// [Guard.Read], [Guard.Highest] and [Guard.Receipt] use the copy that their connection finds.
+// If several schemas or databases have a copy of Palisade's tables, create a pool and a guard for
+// each. A guard writes only to the copy that its first write found, and otherwise returns
+// [ErrWrongTables]. It never changes a session's database, search path or role. [Guard.Read],
+// [Guard.Highest] and [Guard.Receipt] use the copy that their connection finds.
 type Guard[Tx any] struct {
 	driver      Driver[Tx]
 	dialect     Dialect
@@ -157,8 +157,8 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // then unchanged too, with one exception. If the previous holder has used DoConcurrent, or keeps
 // causing conflicts, Do may first commit the raise alone, as [Guard.Accept] does.
 //
-// Do runs up to two statements more than [Fence], or four on MySQL. An idempotency key adds two for
-// each lock key, or three on MySQL.
+// Do runs up to two statements more than [Fence]. An idempotency key adds two for each lock key, or
+// three on MySQL.
 func (g *Guard[Tx]) Do(ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) error) error {
 	_, err := g.DoWithReceipt(ctx, lease, withEmptyValue(fn))
 	return err
@@ -306,7 +306,7 @@ func (g *Guard[Tx]) checkFences(ctx context.Context, c Conn, reads []token.Write
 // [Guard.PruneFences], a resource without a fence may report the token of one that was pruned.
 //
 // Highest runs one query and does not lock the fence. Errors wrap [token.ErrInvalid], [ErrCorrupt],
-// [ErrContended] or a database error.
+// [ErrContended], [ErrWrongTables] or a database error.
 func (g *Guard[Tx]) Highest(ctx context.Context, resource string) (token.Token, error) {
 	if err := guard.ValidateResource(resource); err != nil {
 		return 0, err

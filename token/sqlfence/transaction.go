@@ -26,7 +26,7 @@ func (g *Guard[Tx]) ownTransaction(ctx context.Context, work func(Conn) error) e
 
 // transaction runs work once and commits if it succeeds. Otherwise it rolls back, even on a panic.
 // It calls work only in the guard's copy of the tables, and passes it the ID from database.mark.
-func (g *Guard[Tx]) transaction(ctx context.Context, level sql.IsolationLevel, work func(Tx, Conn, string) error) error {
+func (g *Guard[Tx]) transaction(ctx context.Context, level sql.IsolationLevel, work func(native Tx, tx Conn, id string) error) error {
 	native, err := g.driver.Begin(ctx, sql.TxOptions{Isolation: level})
 	if err != nil {
 		return fmt.Errorf("sqlfence: begin: %w", err)

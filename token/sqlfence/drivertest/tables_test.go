@@ -164,7 +164,7 @@ func TestDo_ConnectionFindsNoCopy(t *testing.T) {
 		f.exec(t, useEmpty)
 		_, err = write(t.Context(), repeatedWrite, nothing)
 		require.ErrorIs(t, err, sqlfence.ErrWrongTables)
-		require.Regexp(t, `does not find the palisade_ tables; keep (schema )?`+own, err.Error())
+		require.ErrorContains(t, err, "does not find the palisade_ tables; keep "+own)
 	})
 }
 
@@ -316,6 +316,6 @@ func TestDo_LocalPathsDoNotStayInSession(t *testing.T) {
 	_, err := f.guard.DoWithReceipt(t.Context(), repeatedWrite, script(incrementWrites, `SET LOCAL search_path = `+tenant))
 	require.Equal(t, own, f.queryString(t, `SHOW search_path`))
 	require.ErrorIs(t, err, sqlfence.ErrWrongTables)
-	require.ErrorContains(t, err, "keep schema "+own+" on the search_path")
+	require.ErrorContains(t, err, "keep "+own+" on the search_path")
 	require.Zero(t, f.dbState(t))
 }

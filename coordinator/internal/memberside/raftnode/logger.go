@@ -182,7 +182,7 @@ func resetIfRedirected() {
 // slog's JSON or text handler, and otherwise to standard error. If the program called
 // log.SetOutput, SetFlags or SetPrefix before Dragonboat did, those values are lost.
 //
-// Any other handler may itself write to the standard logger, which therefore must not write to it:
+// Any other handler may write to the standard logger, so that logger must not write to the handler:
 //
 //  1. A program's handler passes its records to slog's initial handler, which writes to the
 //     standard logger. The program calls slog.SetDefault, which redirects the standard logger to
