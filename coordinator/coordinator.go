@@ -190,7 +190,7 @@ func (c *Coordinator) Done() <-chan struct{} { return c.accepting.Done() }
 // Logger returns a logger for code that builds on the Coordinator, such as an adapter. Its records
 // identify the process, and go to the configuration's Logger. Logging never blocks: if the handler
 // is too slow, records are dropped, as are those after Close. The handler runs later, with copies
-// of a record's strings. Do not modify a value of another type, such as a slice, after logging it.
+// of a record's values of type string. Do not modify another value, such as a slice, afterwards.
 //
 // Pass a key as the attribute "key" of the logging call. If an observer has a
 // logs.Options.NormalizeKey, that then hides the key, also in the record's errors.

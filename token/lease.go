@@ -29,6 +29,10 @@ func WithIdempotencyKey(lease Lease, key IdempotencyKey) Lease {
 	if lease == nil {
 		return nil
 	}
+	if w, ok := lease.(Write); ok {
+		w.Resource = strings.Clone(w.Resource)
+		lease = w
+	}
 	key = IdempotencyKey(strings.Clone(string(key)))
 	return idempotentLease{Lease: lease, key: key}
 }

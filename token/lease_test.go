@@ -68,6 +68,15 @@ func TestGuard_LeaseSetRaisesAllFencesOrNone(t *testing.T) {
 	require.Equal(t, token.Token(7), guard.Highest("b"))
 }
 
+func TestWithIdempotencyKey_CopiesResourceOfWrite(t *testing.T) {
+	var reused testutil.ReusedStrings
+	lease := token.WithIdempotencyKey(token.Write{Resource: reused.New("a"), Token: 5}, "once")
+	reused.Overwrite()
+	writes, err := lease.Writes()
+	require.NoError(t, err)
+	require.Equal(t, "a", writes[0].Resource)
+}
+
 func TestWithIdempotencyKey_CopiesKey(t *testing.T) {
 	var reused testutil.ReusedStrings
 	lease := token.WithIdempotencyKey(held("disk", 5), token.IdempotencyKey(reused.New("invoice")))

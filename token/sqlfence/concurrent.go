@@ -120,7 +120,8 @@ func (g *Guard[Tx]) ensureRegistered(ctx context.Context, writes []token.Write) 
 		var refreshDue bool
 		args := []any{refreshInterval.Milliseconds(), w.Resource, int64(w.Token)}
 		registered, err := queryRow(ctx, g.driver, g.queries.findRegistered, args, &refreshDue)
-		if err != nil {
+		// If the table is missing, the transaction below reports whether it is only hidden.
+		if err != nil && !missingTable.MatchString(err.Error()) {
 			return fmt.Errorf("sqlfence: read fence: %w", err)
 		}
 		if !registered {

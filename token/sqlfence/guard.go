@@ -306,7 +306,7 @@ func (g *Guard[Tx]) checkFences(ctx context.Context, c Conn, reads []token.Write
 // [Guard.PruneFences], a resource without a fence may report the token of one that was pruned.
 //
 // Highest runs one query and does not lock the fence. Errors wrap [token.ErrInvalid], [ErrCorrupt],
-// [ErrContended], [ErrWrongTables] or a database error.
+// [ErrContended] or a database error.
 func (g *Guard[Tx]) Highest(ctx context.Context, resource string) (token.Token, error) {
 	if err := guard.ValidateResource(resource); err != nil {
 		return 0, err

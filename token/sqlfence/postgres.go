@@ -41,12 +41,11 @@ WHERE resource = $1 AND token = $2 AND pg_try_advisory_xact_lock_shared(` + advi
 }()
 
 const (
-	// postgresTables returns the name of the schema in which the session finds the guard's tables.
-	// It returns a list if they are in several, and '' if there are none. The IDs of the tables
-	// would not do, because they change when a backup is restored.
-	postgresTables = `(SELECT coalesce(string_agg(DISTINCT relnamespace::regnamespace::text, ', '), '')
-FROM pg_class WHERE oid IN (to_regclass('palisade_fence'), to_regclass('palisade_floor'),
-to_regclass('palisade_operation'), to_regclass('palisade_registration')))`
+	// postgresTables names the schemas in which the session finds the guard's tables, as in "public
+	// of database shop", or is empty. The IDs of the tables would change when a backup is restored.
+	postgresTables = `(SELECT coalesce(string_agg(DISTINCT t.schema, ', ') || ' of database ' || current_database(), '')
+FROM unnest(ARRAY['palisade_fence', 'palisade_floor', 'palisade_operation', 'palisade_registration']) AS name,
+pg_identify_object('pg_class'::regclass, to_regclass(name), 0) AS t)`
 
 	// postgresMark also stores the idle timeout in palisade.idle_timeout. If the write function
 	// then calls Fence for a second lease, that call does not replace Config.IdleTimeout by the

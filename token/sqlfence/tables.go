@@ -31,27 +31,13 @@ func (g *Guard[Tx]) checkTables(found string) error {
 	case own == nil: // Migrate may proceed, and any other call fails at its next statement
 		return nil
 	case found == "":
-		return tablesNotFoundError(*own)
+		return fmt.Errorf("%w: the connection does not find the palisade_ tables in %s; "+
+			"keep that schema on the search_path (on MySQL, keep that database current) and accessible to the role, "+
+			"and call sqlfence.Migrate only if the tables were dropped", ErrWrongTables, *own)
 	case found != *own:
 		return fmt.Errorf("%w: the connection finds the palisade_ tables in %s, but the guard uses those in %s; "+
 			"do not hide those with search_path, a role or USE, and create a pool and a guard for each copy",
 			ErrWrongTables, found, *own)
 	}
 	return nil
-}
-
-func tablesNotFoundError(own string) error {
-	return fmt.Errorf("%w: the connection does not find the palisade_ tables; keep %s on the search_path "+
-		"(on MySQL, as the current database) and accessible to the role, "+
-		"and call sqlfence.Migrate only if the tables were dropped", ErrWrongTables, own)
-}
-
-// withTablesHint adds the remedy to an error about a missing sqlfence table. If the guard has found
-// its tables before, they are probably hidden, and Migrate would create a second copy.
-func (g *Guard[Tx]) withTablesHint(err error) error {
-	own := g.tables.Load()
-	if err != nil && own != nil && missingTable.MatchString(err.Error()) {
-		return fmt.Errorf("%w: %w", tablesNotFoundError(*own), err)
-	}
-	return withMigrateHint(err)
 }

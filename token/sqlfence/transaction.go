@@ -95,7 +95,7 @@ func (g *Guard[Tx]) retry(ctx context.Context, attempt func() error) (err error)
 		err := attempt()
 		switch {
 		case err == nil || !isConflict(g.database, err):
-			return g.withTablesHint(err)
+			return withMigrateHint(err)
 		case n >= g.maxAttempts:
 			return fmt.Errorf("%w after %d attempts: %w", ErrContended, n, err)
 		}

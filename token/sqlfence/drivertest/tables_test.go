@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
@@ -164,7 +165,7 @@ func TestDo_ConnectionFindsNoCopy(t *testing.T) {
 		f.exec(t, useEmpty)
 		_, err = write(t.Context(), repeatedWrite, nothing)
 		require.ErrorIs(t, err, sqlfence.ErrWrongTables)
-		require.ErrorContains(t, err, "does not find the palisade_ tables; keep "+own)
+		require.ErrorContains(t, err, "does not find the palisade_ tables in "+own)
 	})
 }
 
@@ -272,6 +273,27 @@ func TestDo_FunctionMixesSetAndSetLocal(t *testing.T) {
 	})
 }
 
+// Both copies are in the schema public.
+func TestDo_PoolConnectsToAnotherDatabase(t *testing.T) {
+	admin := emptySchema(t, postgresAt(sql.LevelDefault))
+	var database string
+	db := pool(t, stdlib.OpenDB(*postgresConfig(t), stdlib.OptionBeforeConnect(func(_ context.Context, c *pgx.ConnConfig) error {
+		c.Database = database
+		return nil
+	})))
+	db.SetMaxIdleConns(0) // every use of the pool gets a new session
+	guard := newGuard(t, admin.target, db, sqlfence.Config{})
+	acceptIn := func(name string, n token.Token) error {
+		database = name
+		admin.exec(t, `CREATE DATABASE `+name)
+		defer admin.exec(t, `DROP DATABASE `+name)
+		require.NoError(t, sqlfence.Migrate(t.Context(), db, sqlfence.PostgreSQL))
+		return guard.Accept(t.Context(), document(n))
+	}
+	require.NoError(t, acceptIn(admin.schema(t)+"_a", 9))
+	require.ErrorIs(t, acceptIn(admin.schema(t)+"_b", 5), sqlfence.ErrWrongTables)
+}
+
 // A beginConnector runs a statement at the start of each PostgreSQL transaction.
 type beginConnector struct {
 	driver.Connector
@@ -316,6 +338,6 @@ func TestDo_LocalPathsDoNotStayInSession(t *testing.T) {
 	_, err := f.guard.DoWithReceipt(t.Context(), repeatedWrite, script(incrementWrites, `SET LOCAL search_path = `+tenant))
 	require.Equal(t, own, f.queryString(t, `SHOW search_path`))
 	require.ErrorIs(t, err, sqlfence.ErrWrongTables)
-	require.ErrorContains(t, err, "keep "+own+" on the search_path")
+	require.Regexp(t, own+`.*; keep that schema on the search_path`, err.Error())
 	require.Zero(t, f.dbState(t))
 }
