@@ -235,7 +235,7 @@ func TestRelease_NilReceiver(t *testing.T) {
 			var err error
 			require.NotPanics(t, func() { err = release() })
 			require.ErrorIs(t, err, coordinator.ErrInvalid)
-			require.ErrorContains(t, err, "is nil: check the error")
+			require.ErrorContains(t, err, "is nil: first check the error")
 			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
 		})
 	}

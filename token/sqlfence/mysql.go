@@ -123,8 +123,8 @@ func (mysql) checkMark(ctx context.Context, tx Conn, id string) (tables string, 
 	return mysqlFindTables(ctx, tx)
 }
 
-// checkActive relies on a savepoint not outlasting its statement in autocommit mode. The name is not
-// that of mark, because a write function may call Fence, and MySQL would replace mark's savepoint.
+// checkActive relies on a savepoint not outlasting its statement in autocommit mode. The name
+// differs from mark's, because a write function may call Fence, which would replace that savepoint.
 func (mysql) checkActive(ctx context.Context, tx Conn) error {
 	return wrapNoSavepoint(execAll(ctx, tx, `SAVEPOINT palisade_active`, `RELEASE SAVEPOINT palisade_active`))
 }

@@ -192,7 +192,7 @@ func (e *Elector) allow() (*term, error) {
 // are not wrapped with Task may still be running, and the Elector resigns regardless.
 func (e *Elector) Shutdown(ctx context.Context) error {
 	if e == nil {
-		return fmt.Errorf("gocronlock: %w: elector is nil: check the error of NewElector first", coordinator.ErrInvalid)
+		return fmt.Errorf("gocronlock: %w: elector is nil: first check the error of NewElector", coordinator.ErrInvalid)
 	}
 	e.stop()
 	select {

@@ -220,7 +220,7 @@ func (l *Lock) Lease() *coordinator.Lease {
 // lease. It returns [coordinator.ErrInvalid] if l is nil.
 func (l *Lock) Release(ctx context.Context) error {
 	if l == nil {
-		return fmt.Errorf("kubelock: %w: lock is nil: check the error of New first", coordinator.ErrInvalid)
+		return fmt.Errorf("kubelock: %w: lock is nil: first check the error of New", coordinator.ErrInvalid)
 	}
 	if lease := l.Lease(); lease != nil {
 		return lease.Release(ctx)
