@@ -35,6 +35,8 @@ type fakeMember struct {
 
 	lastLookup atomic.Pointer[protocol.RequestQuery]
 
+	reportsLostEntries atomic.Bool // the next query finds an empty log
+
 	resignTimeout time.Duration // of the call of Resign; read it after Close
 
 	// The test goroutine may set these between calls.
@@ -130,6 +132,9 @@ func (b *fakeMember) Query(ctx context.Context, group statemachine.GroupID, q pr
 		return protocol.Result{}, ctx.Err()
 	}
 	result, err := b.Host.Query(ctx, group, q)
+	if b.reportsLostEntries.Swap(false) {
+		result.Index = 0
+	}
 	return result, cmp.Or(err, injected)
 }
 
