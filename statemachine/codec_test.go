@@ -4,6 +4,8 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/hex"
+	"fmt"
+	"io"
 	"maps"
 	"math"
 	"os"
@@ -217,6 +219,32 @@ func TestDecodeBatch_Errors(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []Command{Unknown{Code: resume, Version: CurrentVersion + 1}}, got.Commands)
 	})
+}
+
+// If checkValue misjudged the size of one value, it would check the following ones at other offsets
+// than those at which the library reads them.
+func TestCheckValue_EndsWhereValueEnds(t *testing.T) {
+	values := []any{nil, false, true, []byte{}, make([]byte, math.MaxUint8)}
+	for _, n := range []int64{0, math.MaxInt8, math.MaxUint8, math.MaxUint16, math.MaxUint32, math.MaxInt64} {
+		values = append(values, n, -n)
+	}
+	const maxFixedString, maxFixedArray = 31, 15
+	for _, length := range []int{0, 1, maxFixedString, maxFixedString + 1, math.MaxUint8 + 1, math.MaxUint16 + 1, maxStringBytes} {
+		values = append(values, strings.Repeat("s", length))
+	}
+	for _, length := range []int{0, 1, maxFixedArray, maxFixedArray + 1, maxArrayLen} {
+		values = append(values, slices.Repeat([]string{"key"}, length))
+	}
+	for _, value := range values {
+		data := pack(value)
+		form := fmt.Sprintf("%T of %d bytes with the code %#x", value, len(data), data[0])
+		const next = "next"
+		rest, err := checkValue(append(data, next...), 0)
+		require.NoError(t, err, form)
+		require.Len(t, rest, len(next), form)
+		_, err = checkValue(data[:len(data)-1], 0)
+		require.ErrorIs(t, err, io.ErrUnexpectedEOF, form)
+	}
 }
 
 // AppendBatch leaves an Acquire to the library, so TestBatch_RoundTrip covers that.

@@ -168,21 +168,41 @@ func TestSlowClients_DoNotTimeOutHandler(t *testing.T) {
 func TestSlowClients_TrickledResponseIsAborted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := serveInMemory(t, newService(t, httpfence.Config{}).guard.Wrap(http.HandlerFunc(respondAtLength)))
-		conn := s.open("POST", 7, "Response: long\r\n\r\n")
-		result := make(chan error, 1)
-		go func() {
-			resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
-			for err == nil {
-				time.Sleep(700 * time.Millisecond)
-				_, err = io.CopyN(io.Discard, resp.Body, 8*socketBytes)
-			}
-			result <- err
-		}()
+		result := readSlowly(s.open("POST", 7, "Response: long\r\n\r\n"))
 		status, elapsed := s.write(7)
 		require.Equal(t, http.StatusOK, status)
 		require.Equal(t, httpfence.DefaultResponseTimeout, elapsed)
 		require.ErrorIs(t, <-result, io.ErrUnexpectedEOF, "the response must not look complete")
 	})
+}
+
+// The guard aborts a response by setting a write deadline that has passed, which also keeps the
+// server from sending the last chunk. A middleware's ResponseWriter may hide the deadlines. The
+// guard then only refuses the handler's further writes, and the connection still works.
+func TestSlowClients_ResponseWithoutDeadlinesIsAborted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		guarded := newService(t, httpfence.Config{}).guard.Wrap(http.HandlerFunc(respondAtLength))
+		s := serveInMemory(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			guarded.ServeHTTP(struct{ http.ResponseWriter }{w}, r)
+		}))
+		result := readSlowly(s.open("POST", 7, "Response: long\r\n\r\n"))
+		require.ErrorIs(t, <-result, io.ErrUnexpectedEOF, "the response must not look complete")
+	})
+}
+
+// readSlowly reads a response in the background, and sends the error that ends its body. That is
+// io.EOF for a complete response.
+func readSlowly(conn net.Conn) <-chan error {
+	result := make(chan error, 1)
+	go func() {
+		resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+		for err == nil {
+			time.Sleep(700 * time.Millisecond)
+			_, err = io.CopyN(io.Discard, resp.Body, 8*socketBytes)
+		}
+		result <- err
+	}()
+	return result
 }
 
 func TestSlowClients_OldestBodyIsDropped(t *testing.T) {

@@ -80,6 +80,39 @@ func TestFailure_DeletedWAL(t *testing.T) {
 	})
 }
 
+// An iterator reports a failed read only by ending early. Dragonboat would take that for the end of
+// the entries.
+func TestFailure_ReadErrorDoesNotShortenRange(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const last = 100 // the entries fill many blocks of a table
+		disk := vfs.NewMem()
+		s, err := open(testDir, Options{FS: disk}, memTableBytes)
+		require.NoError(t, err)
+		fill(t, s, 1, 1, last)
+		require.NoError(t, s.db.Flush())
+		require.NoError(t, s.Close())
+
+		isRead := func(op errorfs.Op) bool { return op.Kind == errorfs.OpFileReadAt }
+		for n := 1; ; n++ {
+			fault := &pebbletest.Fault{N: n, Match: isRead}
+			s, err := open(testDir, Options{FS: fault.Wrap(disk)}, memTableBytes) // with an empty cache
+			require.NoError(t, err)
+			synctest.Wait() // Pebble reads its tables in the background at first
+			fault.Arm()
+			found, _, err := s.IterateEntries(nil, 0, 1, 1, 1, last+1, math.MaxUint64)
+			fault.Disarm()
+			require.NoError(t, s.Close())
+			if !fault.Hit() {
+				require.NoError(t, err)
+				require.Equal(t, last, len(found))
+				require.Greater(t, n, 5, "the range has too few blocks")
+				return
+			}
+			require.ErrorIs(t, err, syscall.EIO, "%v returned %d entries", fault, len(found))
+		}
+	})
+}
+
 // The workload reopens a populated store and runs 40 more operations.
 func TestStore_FaultSweep(t *testing.T) {
 	const prepared = 50

@@ -486,31 +486,39 @@ func TestSyscallFault_FailedSyncOrWriteIsFatal(t *testing.T) {
 }
 
 // A sample of all syncs may include none that takes the syncPath. So this test fails a sync of the
-// write-ahead log, at about the time of the first grant.
+// write-ahead log, at about the time of the first grant. EINTR is a failure too: a sync that was
+// interrupted may not have written the data.
 func TestSyscallFault_FailedSyncOfLogIsFatal(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	onBothSyncPaths(t, func(t *testing.T, path syncPath) {
-		fault := syscallfault.Fault{Only: syscallfault.Sync, Errno: syscall.EIO}
+		syncsBeforeGrant := 0
 		for _, op := range runTraced(t, 1, path, syscallfault.Fault{}).journal {
 			if op.Kind == syscallfault.Sync {
-				fault.At++
+				syncsBeforeGrant++
 			}
 			if op.Kind == syscallfault.Note && strings.HasPrefix(op.To, noteGranted) {
 				break
 			}
 		}
-		// The order of syncs varies between runs, so the fault may hit another file.
-		for ; ; fault.At++ {
-			tr := runTraced(t, 1, path, fault)
-			require.NotEmpty(t, tr.failed, "no sync of a write-ahead log has failed")
-			if failed := tr.journal[tr.failed[0]]; filepath.Ext(failed.Path) == ".log" {
-				require.Contains(t, tr.final.err, fault.Errno.Error(), "after %v", failed)
-				tr.final.requireRecovery(nil, failed.String(), syscallfault.Synced)
-				return
-			}
+		for _, errno := range []syscall.Errno{syscall.EIO, syscall.EINTR} {
+			requireFatalSyncOfLog(t, path, syscallfault.Fault{Only: syscallfault.Sync, Errno: errno, At: syncsBeforeGrant})
 		}
 	})
+}
+
+// requireFatalSyncOfLog injects the fault at a later sync each time, until it hits a write-ahead log.
+// The order of syncs varies between runs, so it may first hit other files.
+func requireFatalSyncOfLog(t *testing.T, path syncPath, fault syscallfault.Fault) {
+	for ; ; fault.At++ {
+		tr := runTraced(t, 1, path, fault)
+		require.NotEmpty(t, tr.failed, "no sync of a write-ahead log has failed")
+		if failed := tr.journal[tr.failed[0]]; filepath.Ext(failed.Path) == ".log" {
+			require.Contains(t, tr.final.err, fault.Errno.Error(), "after %v", failed)
+			tr.final.requireRecovery(nil, failed.String(), syscallfault.Synced)
+			return
+		}
+	}
 }
 
 // sweepResult counts how the node reacted to the injected faults.
