@@ -29,7 +29,11 @@ var loggedPaths = []string{
 	conflictMessage,
 }
 
-const automaticRecoveries = "automatic recoveries"
+const (
+	automaticRecoveries = "automatic recoveries"
+	operationsChecked   = "operations checked"
+	faultPrefix         = "fault: " // precedes the name of a kind of fault
+)
 
 // conditionalPaths are the other paths that a run counts only when it reaches them.
 var conditionalPaths = []string{
@@ -100,7 +104,7 @@ var rarestPaths = map[string]string{
 // do.
 func faultsFor(path string) string {
 	for _, k := range faultKinds {
-		if path == "fault: "+k.name {
+		if path == faultPrefix+k.name {
 			return strings.ReplaceAll(k.name, " ", "-")
 		}
 	}
@@ -110,7 +114,7 @@ func faultsFor(path string) string {
 func newCoverage() *coverage {
 	c := &coverage{counts: map[string]uint64{}}
 	for _, k := range append(slices.Concat(faultKinds, deploymentFaults), growth, earlyHeal) {
-		c.add("fault: "+k.name, 0)
+		c.add(faultPrefix+k.name, 0)
 	}
 	for _, step := range []catalog.Action{catalog.AddLearner, catalog.Promote, catalog.StepDown} {
 		c.add("membership: "+string(step), 0)
@@ -162,7 +166,7 @@ func (c *coverage) addLog(log string) {
 }
 
 func (c *coverage) addHistory(records []history.Record, counters *history.Counters) {
-	c.add("operations checked", uint64(len(records)))
+	c.add(operationsChecked, uint64(len(records)))
 	c.add("watch states checked", counters.Watched.Load())
 	c.add("nested acquires granted", counters.Nested.Load())
 	c.add("invalid requests refused", counters.Invalid.Load())

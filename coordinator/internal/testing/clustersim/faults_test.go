@@ -570,7 +570,7 @@ func (r *run) inject(f plannedFault, stepping *node) effect {
 		r.logf("  skipped")
 		return e
 	}
-	r.reached.add("fault: "+k.name, 1)
+	r.reached.add(faultPrefix+k.name, 1)
 	if k.changesMembership() && len(r.damaged) > 0 {
 		r.reached.add("membership faults during a repair", 1)
 	}

@@ -251,7 +251,7 @@ func (r *run) finish(t *testing.T, res *result) {
 		}
 		slices.Sort(records) // the leases that were never released are in no particular order
 		switches, order := goroutineSwitches()
-		res.Hash = fmt.Sprintf("%.8x after %d switches", sha256.Sum256(fmt.Append(nil, order, log, records)), switches)
+		res.Hash = fmt.Sprintf("%.8x after %d goroutine switches", sha256.Sum256(fmt.Append(nil, order, log, records)), switches)
 	}
 	if t.Failed() {
 		t.Logf("end of the logs:\n%s\nsettings: %+v\nfaults:\n%s", log[len(log)-min(len(log), int(*logBytes)):], r.settings, r.faults.String())

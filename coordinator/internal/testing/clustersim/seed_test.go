@@ -5,10 +5,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -84,10 +86,65 @@ type result struct {
 }
 
 func (res result) String() string {
-	if res.failure != "" {
-		return fmt.Sprint("FAILED ", res.Hash, " ", res.failureKind())
+	var hash string
+	if res.Hash != "" {
+		hash = ", hash " + res.Hash
 	}
-	return strings.TrimSpace(fmt.Sprintf("ok %.3f hours, %d recoveries, healed within %v %s", res.Simulated.Hours(), res.Reached[automaticRecoveries], res.SlowestHealing.Round(time.Second), res.Hash))
+	if res.failure != "" {
+		return fmt.Sprint("FAILED", hash, ": ", res.failureKind())
+	}
+	return fmt.Sprintf("ok %.3f hours, %d recoveries, healed within %v%s", res.Simulated.Hours(), res.Reached[automaticRecoveries], res.SlowestHealing.Round(time.Second), hash)
+}
+
+// checksOfEveryRun are those of checkHistory, testcluster.Monitor, checkProgress and checkSettled.
+var checksOfEveryRun = []string{"mutual exclusion", "rising tokens", "fencing", "Raft safety", "progress after faults", "equal replicas"}
+
+// summary describes a run that has passed in a few lines, for a reader who does not know the
+// simulation.
+func (res result) summary() string {
+	var faults []string
+	checks := slices.Clone(checksOfEveryRun)
+	for _, path := range slices.Sorted(maps.Keys(res.Reached)) {
+		count := res.Reached[path]
+		if count == 0 || path == operationsChecked {
+			continue
+		}
+		if kind, ok := strings.CutPrefix(path, faultPrefix); ok {
+			faults = append(faults, fmt.Sprintf("%s (%d)", kind, count))
+		}
+		if subject, ok := strings.CutSuffix(path, " checked"); ok {
+			checks = append(checks, fmt.Sprintf("%s (%d)", subject, count))
+		}
+	}
+	if len(faults) == 0 {
+		faults = []string{"none"}
+	}
+
+	var b strings.Builder
+	fmt.Fprintf(&b, "ok, %v of virtual time in %v of CPU time\n", res.Simulated.Round(time.Second), res.cpu.Round(time.Second))
+	writeList(&b, "faults injected", faults...)
+	writeList(&b, operationsChecked, fmt.Sprint(res.Reached[operationsChecked]))
+	writeList(&b, "checks passed", checks...)
+	if res.Hash != "" {
+		writeList(&b, "hash of the run", res.Hash)
+	}
+	return b.String()
+}
+
+// writeList writes a label, and the items in a column beside it.
+func writeList(b *strings.Builder, label string, items ...string) {
+	const labelWidth, lineWidth = 22, 100
+	line := fmt.Sprintf("%-*s%s", labelWidth, "  "+label+":", items[0])
+	for _, item := range items[1:] {
+		line += ","
+		if len(line)+len(" "+item+",") > lineWidth {
+			fmt.Fprintln(b, line)
+			line = strings.Repeat(" ", labelWidth) + item
+		} else {
+			line += " " + item
+		}
+	}
+	fmt.Fprintln(b, line)
 }
 
 var (
@@ -230,6 +287,22 @@ func runChild(t *testing.T, in input, dir string) {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, resultFile), encoded, 0o600))
 	}()
 	simulate(t, in, dir, &res)
+}
+
+func TestResult_Summary(t *testing.T) {
+	reached := newCoverage() // has the faults and checks that did not occur
+	reached.add(faultPrefix+"kill", 2)
+	reached.add(faultPrefix+"slow disk", 1)
+	reached.add("policies checked", 3)
+	reached.add(operationsChecked, 400)
+	res := result{Simulated: time.Hour, Reached: reached.counts, Hash: "abc", cpu: time.Minute}
+	require.Equal(t, `ok, 1h0m0s of virtual time in 1m0s of CPU time
+  faults injected:    kill (2), slow disk (1)
+  operations checked: 400
+  checks passed:      mutual exclusion, rising tokens, fencing, Raft safety, progress after faults,
+                      equal replicas, policies (3)
+  hash of the run:    abc
+`, res.summary())
 }
 
 func TestDescribeFailure(t *testing.T) {

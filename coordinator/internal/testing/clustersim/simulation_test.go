@@ -97,8 +97,10 @@ func TestSimulation(t *testing.T) {
 	}
 	wg.Wait()
 
-	fmt.Printf("%d seeds simulated %.2f hours in %v of CPU time, %.0f times real time\n",
-		started, simulated.Hours(), cpu.Round(time.Second), simulated.Seconds()/cpu.Seconds())
+	if started > 1 {
+		fmt.Printf("%d seeds simulated %.2f hours in %v of CPU time, %.0f times real time\n",
+			started, simulated.Hours(), cpu.Round(time.Second), simulated.Seconds()/cpu.Seconds())
+	}
 	if testing.Verbose() {
 		t.Logf("rare paths:\n%v", reached)
 	}
@@ -132,10 +134,15 @@ func inputFromFlags(t *testing.T) input {
 
 // testSeed runs one seed as the flags ask, and returns the result of its first run.
 func testSeed(t *testing.T, in input) result {
+	onlySeed := *seedCount == 1 && *realTime == 0 && *reach == 0
 	results := make([]result, *runs)
 	for i := range results {
 		results[i] = runProcess(in)
-		fmt.Printf("seed %d: %v\n", in.seed, results[i])
+		if onlySeed && results[i].failure == "" {
+			fmt.Printf("seed %d: %s", in.seed, results[i].summary())
+		} else {
+			fmt.Printf("seed %d: %v\n", in.seed, results[i])
+		}
 		if exact && results[i].String() != results[0].String() {
 			t.Errorf("two runs differ, so something other than the seed affects them: %s -runs %d", in.command(), *runs)
 		}
