@@ -27,6 +27,10 @@ var (
 	ErrNotWritten = errors.New("sqlfence: no row written")
 	// ErrWrongTables reports that a connection does not find the copy of Palisade's tables that its
 	// [Guard] uses. Nothing was written. The error names the schema or database of that copy.
+	//
+	// A Guard remembers that name for as long as it exists. If the database gets another name, as
+	// it can behind an alias of PgBouncer, every write fails until the program restarts or creates
+	// a new Guard.
 	ErrWrongTables = errors.New("sqlfence: wrong tables, so nothing was written")
 	// ErrSchema reports that the tables are newer than [SchemaVersion].
 	ErrSchema = errors.New("sqlfence: unsupported schema")

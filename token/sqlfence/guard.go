@@ -144,8 +144,9 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // neither commit nor roll back. On MySQL it must not run DDL, which commits. It
 // runs again after a conflict, so it must have no other side effects. If it fails
 // or panics, the transaction is rolled back. On PostgreSQL, it may select another schema with SET
-// LOCAL, if the search path still finds the guard's tables first. On MySQL, it must not run USE.
-// See "Several schemas" in docs/fencing/sql.md.
+// LOCAL, if the search path still finds the guard's tables first. If it selects a role, it must
+// restore the previous one before it returns. On MySQL, it must not run USE. See "Several schemas"
+// and "Roles for end users" in docs/fencing/sql.md.
 //
 // Besides errors from fn, the database and ctx (including its cause), Do returns:
 //   - a [*token.StaleError] if the token is below the fence;

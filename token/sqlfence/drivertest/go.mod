@@ -10,6 +10,7 @@ require (
 	entgo.io/ent v0.14.6
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/jackc/pgx/v5 v5.12.0
+	github.com/jmoiron/sqlx v1.4.0
 	github.com/mattn/go-sqlite3 v1.14.53
 	github.com/palisade-go/palisade v0.0.0-00010101000000-000000000000
 	github.com/palisade-go/palisade/token/sqlfence/pgxfence v0.0.0-00010101000000-000000000000
