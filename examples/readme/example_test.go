@@ -4,14 +4,52 @@ import (
 	"context"
 	"database/sql"
 	"log"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// readmeSnippet has the two snippets at the top of the README.
-func readmeSnippet(ctx context.Context, db *sql.DB) {
+// This file has the two snippets of the README. The first takes interfaces, so that
+// TestReadme_NeedsLockAndGuard can run it without its lock or its guard.
+
+type (
+	setFunc   = func(context.Context, *coordinator.LeaseSet) error
+	txFunc    = func(context.Context, *sql.Tx) error
+	mergeFunc = func(ctx context.Context, db *sql.DB, owners ...string) (file string, err error)
+)
+
+// locker is the part of a Coordinator that the README uses.
+type locker interface {
+	DoAll(context.Context, []string, setFunc, ...coordinator.AcquireOption) error
+}
+
+// fencer is the part of a sqlfence.Guard that the README uses.
+type fencer interface {
+	Accept(context.Context, token.Lease) error
+	Do(context.Context, token.Lease, txFunc) error
+}
+
+func readmeMerge(ctx context.Context, c locker, guard fencer, db *sql.DB, mergeAlbums mergeFunc) error {
+	keys := []string{"album/tom", "album/ann"}
+	return c.DoAll(ctx, keys, func(ctx context.Context, leases *coordinator.LeaseSet) error {
+		if err := guard.Accept(ctx, leases); err != nil { // stops earlier holders before we read
+			return err
+		}
+		file, err := mergeAlbums(ctx, db, "tom", "ann") // reads both rows, and uploads a new file
+		if err != nil {
+			return err
+		}
+		return guard.Do(ctx, leases, func(ctx context.Context, tx *sql.Tx) error { // fails if we are stale
+			_, err := tx.ExecContext(ctx, `UPDATE album SET file = $1 WHERE owner IN ('tom', 'ann')`, file)
+			return err
+		})
+	}, coordinator.WithWaitTimeout(5*time.Second), coordinator.WithMaxHold(time.Hour))
+}
+
+func readmeSetup(ctx context.Context, db *sql.DB, use func(*coordinator.Coordinator, fencer)) {
 	check(sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL)) // creates the tables for the fences
 	guard, err := sqlfence.New(db, sqlfence.PostgreSQL, sqlfence.Config{})
 	check(err)
@@ -19,15 +57,7 @@ func readmeSnippet(ctx context.Context, db *sql.DB) {
 	check(err)
 	defer c.Close()
 
-	keys := []string{"account/tom", "account/ann"}
-	err = c.DoAll(ctx, keys, func(ctx context.Context, leases *coordinator.LeaseSet) error {
-		// The guard commits this transaction, unless a later holder of either key has written.
-		return guard.Do(ctx, leases, func(ctx context.Context, tx *sql.Tx) error {
-			_, err := tx.ExecContext(ctx, `INSERT INTO entry VALUES ('tom', -100), ('ann', 100)`)
-			return err
-		})
-	})
-	check(err)
+	use(c, guard)
 }
 
 func check(err error) {

@@ -56,22 +56,6 @@ func openDatabase(t *testing.T) (db *sql.DB, database, schema string) {
 	return db, database, schema
 }
 
-func TestReadme_SnippetWorks(t *testing.T) {
-	db, _, schema := openDatabase(t)
-	_, err := db.Exec("CREATE SCHEMA " + schema)
-	require.NoError(t, err)
-	_, err = db.Exec("CREATE TABLE entry (account text, cents int)")
-	require.NoError(t, err)
-	t.Setenv("TMPDIR", t.TempDir())
-	readmeSnippet(t.Context(), db)
-	readmeSnippet(t.Context(), db) // a new cluster, whose token must pass the fence
-	var cents, fences int
-	require.NoError(t, db.QueryRow("SELECT sum(cents) FROM entry WHERE account = 'ann'").Scan(&cents))
-	require.Equal(t, 200, cents)
-	require.NoError(t, db.QueryRow("SELECT count(*) FROM palisade_fence").Scan(&fences))
-	require.Equal(t, 2, fences)
-}
-
 func TestGettingStarted_WritesAndStops(t *testing.T) {
 	db, database, schema := openDatabase(t)
 	self, err := os.Executable()
