@@ -35,7 +35,7 @@ type fakeMember struct {
 
 	lastLookup atomic.Pointer[protocol.RequestQuery]
 
-	reportsLostEntries atomic.Bool // the next query finds an empty log
+	reportsLostEntries atomic.Bool // the next query returns index 0, as after a loss of data
 
 	resignTimeout time.Duration // of the call of Resign; read it after Close
 

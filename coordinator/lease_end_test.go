@@ -62,7 +62,7 @@ func startDo(t *testing.T, c *Coordinator, b *fakeMember, isSet bool, opts []Acq
 		}
 		return c.Do(t.Context(), key2, func(ctx context.Context, lease *Lease) error { return work(ctx, lease, lease.s) }, opts...)
 	})
-	require.Empty(t, result)
+	require.Empty(t, result, "Do has returned")
 	require.True(t, f.lease.Held())
 	return f
 }
@@ -112,7 +112,7 @@ var leaseEnds = []leaseEnd{
 		state: StateReleased, cause: ErrReleased.Error(),
 	},
 	{
-		name:  "function is interrupted",
+		name:  "function calls Goexit",
 		end:   func(_ *testing.T, f endFixture) { f.exit <- runtime.Goexit },
 		state: StateReleased, cause: ErrReleased.Error(),
 	},
@@ -154,7 +154,7 @@ var leaseEnds = []leaseEnd{
 		name: "expiry while disconnected",
 		end: func(_ *testing.T, f endFixture) {
 			g := f.part.group
-			f.member.Subscribe(g.id, g.route.Owner(), g)() // replaces the subscription, and cancels it
+			f.member.Subscribe(g.id, g.route.Owner(), g)() // disconnects, so that the session misses the expiry
 			f.expire()
 			f.member.Subscribe(g.id, g.route.Owner(), g)
 		},

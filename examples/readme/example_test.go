@@ -35,14 +35,15 @@ type fencer interface {
 func readmeMerge(ctx context.Context, c locker, guard fencer, db *sql.DB, mergeAlbums mergeFunc) error {
 	keys := []string{"album/tom", "album/ann"}
 	return c.DoAll(ctx, keys, func(ctx context.Context, leases *coordinator.LeaseSet) error {
-		if err := guard.Accept(ctx, leases); err != nil { // stops earlier holders before we read
+		if err := guard.Accept(ctx, leases); err != nil { // from now on, earlier holders cannot write
 			return err
 		}
 		file, err := mergeAlbums(ctx, db, "tom", "ann") // reads both rows, and uploads a new file
 		if err != nil {
 			return err
 		}
-		return guard.Do(ctx, leases, func(ctx context.Context, tx *sql.Tx) error { // fails if we are stale
+		// The guard commits this transaction, unless it has seen a later holder's token.
+		return guard.Do(ctx, leases, func(ctx context.Context, tx *sql.Tx) error {
 			_, err := tx.ExecContext(ctx, `UPDATE album SET file = $1 WHERE owner IN ('tom', 'ann')`, file)
 			return err
 		})

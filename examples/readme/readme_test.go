@@ -135,9 +135,8 @@ func TestReadme_MergesAlbums(t *testing.T) {
 	})
 }
 
-// In each history, Tom adds a photo during a merge. The result is wrong if that succeeds, and his
-// album lacks the photo afterwards. It must be right with the whole example, and wrong without the
-// part that the history needs.
+// In each history, Tom adds a photo during a merge. The photo must be lost if the named part of the
+// example is omitted, and only then. A photo whose write has failed does not count as lost.
 func TestReadme_NeedsLockAndGuard(t *testing.T) {
 	for part, history := range map[string]func(a albums, omitPart bool) (addErr error){
 		"lock":   addDuringMerge,

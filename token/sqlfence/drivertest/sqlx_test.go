@@ -21,7 +21,7 @@ type txWithDriver struct {
 	db *sqlx.DB
 }
 
-// sqlx chooses its placeholders by the driver's name, which a Tx that it has not begun lacks.
+// sqlx chooses placeholders by the driver's name, which only its own transactions have.
 func (t txWithDriver) DriverName() string { return t.db.DriverName() }
 
 func (t txWithDriver) Rebind(query string) string { return t.db.Rebind(query) }
