@@ -152,14 +152,17 @@ func TestShutdown_WaitsForRevokedHolder(t *testing.T) {
 		c, n := r.setup(t, 1)
 		ctx := harness.Context(t)
 		lease := n.Acquire(t, "key")
+		time.Sleep(harness.TTL) // the limit on the wait counts from the revocation, not from the grant
 		require.NoError(t, c.Node(1).Coordinator().Revoke(ctx, "key", lease.Token(), "test"))
 		harness.Receive(t, lease.Done())
 
 		stopped := harness.Go(func() error { return n.Coordinator().Shutdown(ctx) })
 		time.Sleep(harness.TTL / 2)
 		require.Empty(t, stopped, "Shutdown did not wait")
+		released := time.Now()
 		require.ErrorIs(t, lease.Release(ctx), coordinator.ErrRevoked)
 		require.NoError(t, harness.Receive(t, stopped))
+		require.Less(t, time.Since(released), harness.TTL/4, "Shutdown went on waiting after the release")
 	})
 }
 

@@ -68,6 +68,30 @@ func newIdleCall(t *testing.T, c *Coordinator, ttl time.Duration) *call {
 	return cl
 }
 
+func TestRenewal_EachOutageIsReportedAlike(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var events recorder
+		c, b := openFake(t, ClientConfig{Observers: []Observer{&events}})
+		lease := mustAcquire(t, c, key1)
+		const outages = 2
+		for range outages {
+			resume := b.holdProposals(1)
+			time.Sleep(DefaultTTL * 5 / 8) // persistent, but too short for a loss
+			resume()
+			time.Sleep(DefaultTTL)
+		}
+		require.NoError(t, lease.Release(t.Context()))
+		require.NoError(t, c.Close())
+		var persistent []bool
+		for _, e := range events {
+			if e, ok := e.(*RenewalEvent); ok && e.Failing {
+				persistent = append(persistent, e.Persistent)
+			}
+		}
+		require.Equal(t, []bool{false, true, false, true}, persistent)
+	})
+}
+
 func TestGroup_GrantDuringOutageAdvancesPersistentEvent(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		cl := newIdleCall(t, c, 40*time.Second)
@@ -220,7 +244,7 @@ func TestLeaseState_RestartIgnoresEarlierAttempt(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		first := newIdleCall(t, c, time.Hour)
 		s := first.owner
-		lost := &groupLease{group: first.group, owner: s}
+		lost := &groupLease{group: first.group, owner: s, contended: true}
 		s.addPart(first, lost)
 		second := c.view().groups[1].startCall(s, session.Request{})
 		s.lose(lost, LossRenewalTimeout, nil)
@@ -230,6 +254,7 @@ func TestLeaseState_RestartIgnoresEarlierAttempt(t *testing.T) {
 		s.lose(lost, LossExpired, nil)
 		require.Empty(t, s.parts)
 		require.NoError(t, s.err())
+		require.False(t, wait.IsClosed(s.contendedChan()))
 		require.False(t, s.restart())
 	})
 }

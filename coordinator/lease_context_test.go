@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"runtime"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/require"
 )
@@ -123,4 +125,17 @@ func TestIsCancellation(t *testing.T) {
 		require.Equal(t, want, isCancellation(canceled, err), err)
 		require.False(t, isCancellation(t.Context(), err), err)
 	}
+}
+
+// A leader may call Bind for each request, and hold its lease for months.
+func TestLease_UnbindFreesContext(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
+		lease := mustAcquire(t, c, key1)
+		ctx, unbind := lease.Bind(t.Context())
+		bound := weak.Make(ctx.(*leaseContext))
+		unbind()
+		runtime.GC()
+		require.Nil(t, bound.Value())
+		require.True(t, lease.Held())
+	})
 }

@@ -286,3 +286,46 @@ func testLeaseEnd(t *testing.T, f endFixture, tt leaseEnd, usedBefore bool) {
 	require.NoError(t, err)
 	assert.Equal(t, tokens, tokensAfter)
 }
+
+func TestLease_EndInterruptsEnsureRemaining(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		lease := mustAcquire(t, c, key1)
+		defer b.holdProposals(1)()
+		time.Sleep(time.Second)
+		require.NoError(t, lease.EnsureRemaining(t.Context(), lease.Remaining()), "needs no renewal")
+		result := spawn(func() error { return lease.EnsureRemaining(t.Context(), lease.Remaining()+time.Nanosecond) })
+		require.NoError(t, lease.ReleaseAsync())
+		synctest.Wait()
+		require.NotEmpty(t, result)
+		require.ErrorIs(t, <-result, ErrReleased)
+	})
+}
+
+func TestLease_UnconfirmedReleaseReturns(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		lease := mustAcquire(t, c, key1)
+		b.setFault(1, dropProposal)
+		start := time.Now()
+		require.ErrorIs(t, lease.Release(t.Context()), ErrUnavailable)
+		require.Equal(t, DefaultTTL, time.Since(start))
+
+		result := spawn(func() error { return lease.Release(t.Context()) })
+		require.NoError(t, c.Close())
+		synctest.Wait()
+		require.NotEmpty(t, result)
+		require.ErrorIs(t, <-result, ErrClosed)
+	})
+}
+
+func TestLease_CloseConfirmsPendingRelease(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		lease := mustAcquire(t, c, key1)
+		b.setFault(1, dropProposal)
+		result := spawn(func() error { return lease.Release(t.Context()) })
+		closed := spawn(func() error { return c.close(leaveGroups) })
+		b.setFault(1, nil)
+		require.NoError(t, <-closed)
+		require.NoError(t, <-result)
+		require.Equal(t, StateReleased, lease.State())
+	})
+}

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/callerside/deadlock"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -71,6 +72,7 @@ func TestLeaseSet_EachMethodChecksEachDeadline(t *testing.T) {
 					require.True(t, held(set))
 					g.lastRenewal.Add(-int64(time.Nanosecond))
 					require.False(t, held(set))
+					require.Empty(t, f.holders(g), "the session must stop renewing the part")
 				})
 			}
 		})
@@ -95,6 +97,53 @@ func TestLeaseSet_LossDelaysEachPart(t *testing.T) {
 		for _, g := range f.view().groups {
 			require.NotEmpty(t, f.holders(g), "group %d", g.id)
 		}
+	})
+}
+
+func TestLeaseSet_InterruptionDelaysEachPart(t *testing.T) {
+	forEachPart(t, func(t *testing.T, f setFixture, g *group) {
+		set := f.mustAcquireAll(t, WithLockDelay(time.Minute))
+		set.MarkInterrupted()
+		require.NoError(t, set.Release(t.Context()))
+		require.NotEmpty(t, f.holders(g))
+	})
+}
+
+func TestLeaseSet_EachPartPutsSetAtRisk(t *testing.T) {
+	forEachPart(t, func(t *testing.T, f setFixture, g *group) {
+		set := f.mustAcquireAll(t)
+		defer f.member.holdProposals(g.id)()
+		<-set.AtRisk()
+		require.Equal(t, StateAtRisk, set.State())
+	})
+}
+
+// A call has its first key, and waits for its second. Renewals in the first group begin to fail, and
+// the call then gets the second key. The session reports an outage only once, so the set must keep
+// that report. Otherwise its holder would get no warning before the loss.
+func TestLeaseSet_OutageDuringWaitPutsSetAtRisk(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		blocker := mustAcquire(t, c, key2)
+		var set *LeaseSet
+		acquired := spawn(func() (err error) {
+			set, err = c.AcquireAll(t.Context(), bothKeys)
+			return err
+		})
+		defer b.holdProposals(1)()
+		time.Sleep(DefaultTTL / 2)
+		require.NoError(t, blocker.Release(t.Context()))
+		require.NoError(t, <-acquired)
+		require.Equal(t, StateAtRisk, set.State())
+		require.True(t, wait.IsClosed(set.AtRisk()))
+	})
+}
+
+func TestLeaseSet_KeysReturnsCopy(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
+		set, err := c.AcquireAll(t.Context(), bothKeys)
+		require.NoError(t, err)
+		clear(set.Keys())
+		require.Equal(t, []string{key1, key2}, set.Keys())
 	})
 }
 

@@ -187,7 +187,7 @@ func TestDecodeBatch_Errors(t *testing.T) {
 		return append(pack(batchFormat, batchHeader{Commands: 1}, code, version), body...)
 	}
 	const resume, unknown = 14, 99
-	const array1, array16, array32, str32, map1 = 0x91, 0xdc, 0xdd, 0xdb, 0x81
+	const array1, array16, array32, str32, bin16, map1 = 0x91, 0xdc, 0xdd, 0xdb, 0xc5, 0x81
 	nested := func(depth int) []byte { return append(bytes.Repeat([]byte{array1}, depth), 0) }
 	for name, c := range map[string]struct {
 		data []byte
@@ -199,6 +199,7 @@ func TestDecodeBatch_Errors(t *testing.T) {
 		"too many claims":      {command(1, 1, pack(Acquire{Claims: make([]Claim, MaxClaims+1)})...), "array has 129 elements"},
 		"array exceeds input":  {command(unknown, 1, array16, 0, 100, 0), "unexpected EOF"},
 		"32-bit array":         {command(unknown, 1, array32, 0xff, 0xff, 0xff, 0xff), "unexpected MessagePack code 0xdd"},
+		"16-bit byte string":   {command(unknown, 1, bin16, 0, 1, 0), "unexpected MessagePack code 0xc5"},
 		"string exceeds input": {command(resume, 1, array1, str32, 0, 1, 0, 0), "unexpected EOF"},
 		"string too long":      {command(resume, 1, array1, str32, 0xff, 0xff, 0xff, 0xff), "string has 4294967295 bytes"},
 		"too deep":             {command(unknown, 1, nested(maxDepth+1)...), "nested too deeply"},

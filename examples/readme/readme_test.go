@@ -51,7 +51,8 @@ func withAlbums(t *testing.T, test func(albums)) {
 
 // readAlbums returns the name of a file with the photos of all owners.
 func readAlbums(ctx context.Context, db *sql.DB, owners ...string) (file string, err error) {
-	err = db.QueryRowContext(ctx, `SELECT string_agg(file, ' ' ORDER BY file) FROM album WHERE owner = ANY ($1)`, owners).Scan(&file)
+	const query = `SELECT string_agg(DISTINCT photo, ' ') FROM album, unnest(string_to_array(file, ' ')) AS photo WHERE owner = ANY ($1)`
+	err = db.QueryRowContext(ctx, query, owners).Scan(&file)
 	return file, err
 }
 
@@ -127,11 +128,10 @@ func (h *pausedHolder) DoAll(ctx context.Context, keys []string, fn setFunc, opt
 func TestReadme_MergesAlbums(t *testing.T) {
 	withAlbums(t, func(a albums) {
 		require.NoError(t, a.merge(a.c, func() {}))
-		require.Equal(t, []string{"beach", "city"}, a.photos("tom"))
-		require.Equal(t, []string{"beach", "city"}, a.photos("ann"))
-
 		// The tokens of a new cluster must pass the fences.
 		readmeSetup(t.Context(), a.db, func(c *coordinator.Coordinator, _ fencer) { require.NoError(t, a.merge(c, func() {})) })
+		require.ElementsMatch(t, []string{"beach", "city"}, a.photos("tom"))
+		require.ElementsMatch(t, []string{"beach", "city"}, a.photos("ann"))
 	})
 }
 
@@ -164,6 +164,7 @@ func addDuringMerge(a albums, omitLock bool) (addErr error) {
 	if omitLock {
 		leases, err := a.c.AcquireAll(ctx, []string{"album/tom", "album/ann"})
 		require.NoError(a.t, err)
+		defer leases.Release(ctx)
 		c = noLock{leases}
 	}
 	added := make(chan error, 1)

@@ -85,6 +85,11 @@ func respondAtLength(w http.ResponseWriter, r *http.Request) {
 	case "informational":
 		w.Header().Set("Link", strings.Repeat("x", 8*socketBytes))
 		w.WriteHeader(http.StatusEarlyHints)
+	case "flushed":
+		for range 16 {
+			_, _ = w.Write(make([]byte, socketBytes)) // fits in the server's buffer, so only Flush blocks
+			_ = http.NewResponseController(w).Flush()
+		}
 	case "long":
 		for range 200 {
 			_, _ = w.Write(make([]byte, 8*socketBytes))
@@ -106,6 +111,7 @@ var slowRequests = []struct {
 	{"unread response to a read", "GET", "\r\n", false},
 	{"unread response", "POST", "\r\n", true},
 	{"unread long response", "POST", "Response: long\r\n\r\n", true},
+	{"unread flushed response", "POST", "Response: flushed\r\n\r\n", true},
 	{"unread informational response", "POST", "Response: informational\r\n\r\n", true},
 	{"unread response to a shared read", "GET", "Fencing-Shared: true\r\n\r\n", true},
 }
@@ -203,6 +209,38 @@ func readSlowly(conn net.Conn) <-chan error {
 		result <- err
 	}()
 	return result
+}
+
+func TestResponseTimeout_ExcludesTimeBetweenWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout = time.Second
+		guard := newService(t, httpfence.Config{ResponseTimeout: timeout}).guard
+		s := serveInMemory(t, guard.Wrap(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			_, _ = io.WriteString(w, "first")
+			time.Sleep(2 * timeout)
+			_, _ = io.WriteString(w, "second")
+		})))
+		status, _ := s.write(7)
+		require.Equal(t, http.StatusOK, status)
+	})
+}
+
+// A client gets its response, and keeps its connection. Other requests then fill the budget. If the
+// first response still had its reservation, the budget would reclaim that, and so break the
+// connection.
+func TestSlowClients_FinishedResponseIsNotReclaimed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := httpfence.Config{MaxRequests: 2, MaxRequestBytes: 4096}
+		s := serveInMemory(t, newService(t, cfg).guard.Wrap(http.NotFoundHandler()))
+		conn := s.open("POST", 1, "\r\n")
+		require.Equal(t, http.StatusNotFound, statusOf(t, conn))
+		for range 20 {
+			s.open("POST", 2, "Content-Length: 100\r\n\r\n")
+		}
+		_, err := io.WriteString(conn, "GET /documents/1 HTTP/1.1\r\nHost: h\r\n\r\n")
+		require.NoError(t, err)
+		require.Equal(t, http.StatusNotFound, statusOf(t, conn))
+	})
 }
 
 func TestSlowClients_OldestBodyIsDropped(t *testing.T) {

@@ -501,7 +501,7 @@ func TestSyscallFault_FailedSyncOfLogIsFatal(t *testing.T) {
 				break
 			}
 		}
-		for _, errno := range []syscall.Errno{syscall.EIO, syscall.EINTR} {
+		for _, errno := range []syscall.Errno{syscall.EIO, syscall.ENOSPC, syscall.EINTR} {
 			requireFatalSyncOfLog(t, path, syscallfault.Fault{Only: syscallfault.Sync, Errno: errno, At: syncsBeforeGrant})
 		}
 	})
