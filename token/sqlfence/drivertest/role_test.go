@@ -114,8 +114,10 @@ CREATE CONSTRAINT TRIGGER audit AFTER UPDATE ON document INITIALLY DEFERRED FOR 
 		asUser := `SET LOCAL ROLE ` + user
 		require.Equal(t, user, author(asUser, incrementWrites, `SET CONSTRAINTS ALL IMMEDIATE`, `SET LOCAL ROLE NONE`))
 		const postgres18 = 180000
+		want := user
 		if f.queryInt(t, `SELECT current_setting('server_version_num')::int`) < postgres18 {
-			require.NotEqual(t, user, author(asUser, incrementWrites, `SET LOCAL ROLE NONE`))
+			want = f.queryString(t, `SELECT session_user`)
 		}
+		require.Equal(t, want, author(asUser, incrementWrites, `SET LOCAL ROLE NONE`))
 	})
 }
