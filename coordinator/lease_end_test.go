@@ -229,7 +229,7 @@ func TestLease_EachEndReachesEachSignal(t *testing.T) {
 			if isSet && tt.onlyLease {
 				continue
 			}
-			// A lease creates its channels and its context on first use, which may be after the end.
+			// A lease creates its channels and its context on first use, even after the end.
 			for firstUse, usedBefore := range map[string]bool{"used before": true, "used after": false} {
 				t.Run(tt.name+"/"+kind+"/"+firstUse, func(t *testing.T) {
 					runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {

@@ -118,9 +118,9 @@ func TestLeaseSet_EachPartPutsSetAtRisk(t *testing.T) {
 	})
 }
 
-// A call has its first key, and waits for its second. Renewals in the first group begin to fail, and
-// the call then gets the second key. The session reports an outage only once, so the set must keep
-// that report. Otherwise its holder would get no warning before the loss.
+// A call has its first key, and waits for its second. Renewals in the first group begin to fail,
+// and the call then gets the second key. The session reports an outage only once, so the set must
+// keep that report. Otherwise its holder would get no warning before the loss.
 func TestLeaseSet_OutageDuringWaitPutsSetAtRisk(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		blocker := mustAcquire(t, c, key2)

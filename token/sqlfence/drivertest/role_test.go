@@ -29,8 +29,8 @@ func (f fixture) createEndUser(t *testing.T) string {
 	return role
 }
 
-// requireAppliedOnceAs is like requireAppliedOnce, but increments the counter as role, and then runs
-// the statement restore.
+// requireAppliedOnceAs is like requireAppliedOnce, but increments the counter as role, and then
+// runs the statement restore.
 func (f fixture) requireAppliedOnceAs(t *testing.T, write writeFunc, role, restore string) {
 	t.Helper()
 	for call := range 2 {

@@ -507,8 +507,8 @@ func TestSyscallFault_FailedSyncOfLogIsFatal(t *testing.T) {
 	})
 }
 
-// requireFatalSyncOfLog injects the fault at a later sync each time, until it hits a write-ahead log.
-// The order of syncs varies between runs, so it may first hit other files.
+// requireFatalSyncOfLog injects the fault at a later sync each time, until it hits a write-ahead
+// log. The order of syncs varies between runs, so it may first hit other files.
 func requireFatalSyncOfLog(t *testing.T, path syncPath, fault syscallfault.Fault) {
 	for ; ; fault.At++ {
 		tr := runTraced(t, 1, path, fault)
