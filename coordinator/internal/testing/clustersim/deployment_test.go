@@ -611,7 +611,12 @@ func (r *run) resize(*node) effect {
 	r.logf("  to %d members", size)
 	r.size = size
 	r.processes = max(r.processes, size)
-	r.change(func(ctx context.Context, c *coordinator.Coordinator) error { return admin.Resize(ctx, c, size) })
+	r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
+		if r.stopResizing.Load() {
+			return nil
+		}
+		return admin.Resize(ctx, c, size)
+	})
 	return affects()
 }
 

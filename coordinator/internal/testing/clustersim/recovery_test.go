@@ -3,6 +3,7 @@ package clustersim
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -72,7 +73,9 @@ func (r *run) recover() {
 	if r.Groups <= maxWorkloadGroups && r.rng.IntN(3) == 0 {
 		r.doubledGroups = 2 * r.Groups // keys that the plan puts in different groups stay apart
 	}
+	var mayHaveOldResize bool
 	if r.size > 1 && r.rng.IntN(3) == 0 {
+		mayHaveOldResize = r.pendingChanges.Load() > 0
 		r.size = minSize
 		r.Replicas = history.Pick(r.rng, 0, minSize)
 	}
@@ -95,6 +98,30 @@ func (r *run) recover() {
 
 	// Until a process has moved to the new cluster, its calls may fail.
 	r.eventually("follow the recovery", r.admin.process.Coordinator.WaitAvailable)
+	if mayHaveOldResize {
+		r.overruleResize()
+	}
+}
+
+// overruleResize requests the size of a recovered cluster again, once any earlier resize has ended:
+//
+//  1. The operator requests six members. The cluster has no quorum, so run.change keeps repeating
+//     the request.
+//  2. The operator recovers the cluster with a size of three.
+//  3. The request reaches the new cluster, which correctly grows to six members. A size that is no
+//     multiple of the new number of replicas is instead refused each time.
+//
+// checkSize would then wait in vain for three members, or for the end of the request.
+func (r *run) overruleResize() {
+	r.logf("  resize the recovered cluster to %d members", r.size)
+	r.stopResizing.Store(true)
+	defer r.stopResizing.Store(false)
+	r.eventually("resize the recovered cluster", func(ctx context.Context) error {
+		if r.pendingChanges.Load() > 0 {
+			return errors.New("an earlier request is pending")
+		}
+		return admin.Resize(ctx, r.admin.process.Coordinator, r.size)
+	})
 }
 
 // interruptRecovery executes plan until a member loses power, and then restarts that member.

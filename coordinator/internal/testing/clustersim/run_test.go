@@ -58,6 +58,7 @@ type run struct {
 	doubledGroups  int            // if not 0, a recovery has changed the number of groups to this
 	changes        sync.WaitGroup // the goroutines of run.change
 	pendingChanges atomic.Int64   // membership requests that the cluster has not recorded
+	stopResizing   atomic.Bool    // a pending resize is not repeated; see overruleResize
 
 	keys      history.Keys
 	freeTags  []string // hash tags that no worker uses, one in each group
