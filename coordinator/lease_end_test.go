@@ -58,7 +58,7 @@ func startDo(t *testing.T, c *Coordinator, b *fakeMember, isSet bool, opts []Acq
 	}
 	result := spawn(func() error {
 		if isSet {
-			return c.DoAll(t.Context(), []string{key1, key2}, func(ctx context.Context, set *LeaseSet) error { return work(ctx, set, set.l.s) }, opts...)
+			return c.DoAll(t.Context(), bothKeys, func(ctx context.Context, set *LeaseSet) error { return work(ctx, set, set.l.s) }, opts...)
 		}
 		return c.Do(t.Context(), key2, func(ctx context.Context, lease *Lease) error { return work(ctx, lease, lease.s) }, opts...)
 	})

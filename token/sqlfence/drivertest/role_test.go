@@ -29,24 +29,12 @@ func (f fixture) createEndUser(t *testing.T) string {
 	return role
 }
 
-// requireAppliedOnceAs is like requireAppliedOnce, but increments the counter as role, and then
-// runs the statement restore.
-func (f fixture) requireAppliedOnceAs(t *testing.T, write writeFunc, role, restore string) {
-	t.Helper()
-	for call := range 2 {
-		receipt, err := write(t.Context(), repeatedWrite, script(`SET LOCAL ROLE `+role, incrementWrites, restore))
-		require.NoError(t, err)
-		require.Equal(t, call > 0, receipt.Replayed)
-	}
-	require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.committedState(t))
-}
-
 func TestDo_FunctionEndsItsRole(t *testing.T) {
 	onOneConnection(t, postgresAt(sql.LevelDefault), func(t *testing.T, f fixture, write writeFunc) {
 		user := f.createEndUser(t)
 		_, err := write(t.Context(), repeatedWrite, script(`SET LOCAL ROLE `+user, incrementWrites))
 		require.ErrorContains(t, err, "permission denied")
-		f.requireAppliedOnceAs(t, write, user, `SET LOCAL ROLE NONE`)
+		f.requireScriptAppliedOnce(t, write, `SET LOCAL ROLE `+user, incrementWrites, `SET LOCAL ROLE NONE`)
 
 		_, err = write(t.Context(), document(5), script(`SET LOCAL ROLE `+user, `UPDATE palisade_fence SET token = 1`))
 		require.ErrorContains(t, err, "permission denied", "the role must not be able to lower a fence")
@@ -74,7 +62,7 @@ func TestDoConcurrent_FunctionEndsRoleThatHidesRows(t *testing.T) {
 	write := f.guard.DoConcurrentWithReceipt
 	_, err := write(t.Context(), document(5), script(`SET LOCAL ROLE `+user, incrementWrites))
 	require.ErrorIs(t, err, sqlfence.ErrContended)
-	f.requireAppliedOnceAs(t, write, user, `SET LOCAL ROLE NONE`)
+	f.requireScriptAppliedOnce(t, write, `SET LOCAL ROLE `+user, incrementWrites, `SET LOCAL ROLE NONE`)
 }
 
 // NONE selects the user that has logged in, and not the role of the session.
@@ -93,7 +81,7 @@ func TestDo_FunctionRestoresRoleOfSession(t *testing.T) {
 
 		_, err := write(t.Context(), repeatedWrite, script(`SET LOCAL ROLE `+user, incrementWrites, `SET LOCAL ROLE NONE`))
 		require.ErrorIs(t, err, sqlfence.ErrWrongTables)
-		f.requireAppliedOnceAs(t, write, user, `SET LOCAL ROLE `+service)
+		f.requireScriptAppliedOnce(t, write, `SET LOCAL ROLE `+user, incrementWrites, `SET LOCAL ROLE `+service)
 		require.Equal(t, service, f.queryString(t, `SELECT current_user`))
 	})
 }

@@ -95,7 +95,14 @@ func emptySchema(t *testing.T, tgt target) fixture {
 // and then runs statements.
 func (f fixture) requireAppliedOnce(t *testing.T, write writeFunc, statements ...string) {
 	t.Helper()
-	fn := script(append([]string{incrementWrites}, statements...)...)
+	f.requireScriptAppliedOnce(t, write, append([]string{incrementWrites}, statements...)...)
+}
+
+// requireScriptAppliedOnce is like requireAppliedOnce, but one of the statements must increment the
+// counter.
+func (f fixture) requireScriptAppliedOnce(t *testing.T, write writeFunc, statements ...string) {
+	t.Helper()
+	fn := script(statements...)
 	for call := range 3 {
 		receipt, err := write(t.Context(), repeatedWrite, fn)
 		require.NoError(t, err)

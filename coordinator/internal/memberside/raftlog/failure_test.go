@@ -92,9 +92,8 @@ func TestFailure_ReadErrorDoesNotShortenRange(t *testing.T) {
 		require.NoError(t, s.db.Flush())
 		require.NoError(t, s.Close())
 
-		isRead := func(op errorfs.Op) bool { return op.Kind == errorfs.OpFileReadAt }
-		for n := 1; ; n++ {
-			fault := &pebbletest.Fault{N: n, Match: isRead}
+		for fault := range pebbletest.Faults(t, 1) {
+			fault.Match = func(op errorfs.Op) bool { return op.Kind == errorfs.OpFileReadAt }
 			s, err := open(testDir, Options{FS: fault.Wrap(disk)}, memTableBytes) // with an empty cache
 			require.NoError(t, err)
 			synctest.Wait() // Pebble reads its tables in the background at first
@@ -105,8 +104,8 @@ func TestFailure_ReadErrorDoesNotShortenRange(t *testing.T) {
 			if !fault.Hit() {
 				require.NoError(t, err)
 				require.Equal(t, last, len(found))
-				require.Greater(t, n, 5, "the range has too few blocks")
-				return
+				require.Greater(t, fault.N, 5, "the range has too few blocks")
+				continue
 			}
 			require.ErrorIs(t, err, syscall.EIO, "%v returned %d entries", fault, len(found))
 		}
