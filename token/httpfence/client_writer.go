@@ -43,6 +43,7 @@ type clientWriter struct {
 	exchange  *exchange
 	remaining time.Duration // of Config.ResponseTimeout
 	truncated bool          // a write was refused
+	closed    bool          // the guard has returned
 
 	// Set by the first write.
 	ctx           context.Context // canceled when the response is aborted
@@ -73,6 +74,9 @@ func (w *clientWriter) flush() error {
 
 // send calls write, which may wait for the client.
 func (w *clientWriter) send(write func() error) error {
+	if w.closed && !w.truncated {
+		return write()
+	}
 	if w.ctx == nil {
 		w.start()
 	}
@@ -97,8 +101,18 @@ func (w *clientWriter) start() {
 	w.stopInterrupt = interruptOnDone(w.ctx, http.NewResponseController(w.ResponseWriter).SetWriteDeadline)
 }
 
-// close must be called after the last write.
+// close releases the reservation. It must be called before the guard returns.
+//
+// A router may still write afterward, as Echo does for a handler's error or panic. Such a write
+// holds no resource, so it has no limit. It must not make a reservation:
+//
+//  1. Nothing would release that reservation, and the request would end.
+//  2. Later requests would fill the budget, which would reclaim the reservation.
+//  3. That would set a deadline on a finished response, which crashes an HTTP/2 server.
+//
+// A truncated response still refuses writes, because they would follow a gap in its body.
 func (w *clientWriter) close() {
+	w.closed = true
 	if w.ctx != nil {
 		w.stopInterrupt()
 		w.reservation.release()

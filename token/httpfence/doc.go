@@ -53,10 +53,16 @@
 // done. The resource stays locked until the handler returns. Panics propagate to
 // the server.
 //
+// A timeout that abandons its handler, such as [net/http.TimeoutHandler], must be outside the
+// guard. Inside, it would return while the handler still runs, and that handler could write after
+// the next holder.
+//
 // The response is streamed, and a write or a shared read cannot use Hijack.
 // If the client does not read the response, writes to it fail after
 // [Config.ResponseTimeout]. That needs a ResponseWriter that supports deadlines; see
-// [net/http.ResponseController].
+// [net/http.ResponseController]. It applies only to the ResponseWriter that the guard passes on,
+// and only until the handler returns. The guard sends no status for the handler, so a router can
+// still send an error after that.
 //
 // # Limitations
 //

@@ -77,8 +77,9 @@ type Config struct {
 	// status 503. The default is 30 seconds.
 	WaitTimeout time.Duration
 	// HandlerTimeout is the timeout of the handler's context for a write or a shared
-	// read. A handler that ignores it keeps the resource locked. The default is 1
-	// minute.
+	// read. A handler that ignores it keeps the resource locked. One that returns must
+	// have stopped writing, which the ServeHTTP method of a gRPC server does not ensure.
+	// The default is 1 minute.
 	HandlerTimeout time.Duration
 	// ResponseTimeout limits the total time for which the response to a write or a
 	// shared read may wait for its client. The response is then aborted. The default is
@@ -193,6 +194,9 @@ func New(store Store, cfg Config) (*Guard, error) {
 // Wrap returns a handler that passes a write to next only if its token is at
 // least the resource's fence. See the package documentation for details. Handlers
 // that modify the same resources must be wrapped by the same Guard.
+//
+// The resource is unlocked when next returns, so next must have finished its writes by then. Put
+// [http.TimeoutHandler] around the result of Wrap, and never around next.
 func (g *Guard) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r = protectHeaders(r)

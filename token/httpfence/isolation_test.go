@@ -196,6 +196,23 @@ func TestSlowClients_ResponseWithoutDeadlinesIsAborted(t *testing.T) {
 	})
 }
 
+// The router has recovered from the guard's panic. What it writes now would follow a gap in the body.
+func TestSlowClients_TruncatedResponseRefusesLateWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		lateErr := make(chan error, 1)
+		router := answerLate(newService(t, httpfence.Config{}).guard, respondAtLength, func(w http.ResponseWriter) {
+			_, err := io.WriteString(w, "end")
+			lateErr <- err
+		})
+		s := serveInMemory(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			router.ServeHTTP(struct{ http.ResponseWriter }{w}, r)
+		}))
+		result := readSlowly(s.open("POST", 7, "Response: long\r\n\r\n"))
+		require.ErrorContains(t, <-lateErr, "too slow")
+		<-result
+	})
+}
+
 // readSlowly reads a response in the background, and sends the error that ends its body. That is
 // io.EOF for a complete response.
 func readSlowly(conn net.Conn) <-chan error {
@@ -227,20 +244,28 @@ func TestResponseTimeout_ExcludesTimeBetweenWrites(t *testing.T) {
 
 // A client gets its response, and keeps its connection. Other requests then fill the budget. If the
 // first response still had its reservation, the budget would reclaim that, and so break the
-// connection.
+// connection. With HTTP/2, the server would crash.
 func TestSlowClients_FinishedResponseIsNotReclaimed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		cfg := httpfence.Config{MaxRequests: 2, MaxRequestBytes: 4096}
-		s := serveInMemory(t, newService(t, cfg).guard.Wrap(http.NotFoundHandler()))
-		conn := s.open("POST", 1, "\r\n")
-		require.Equal(t, http.StatusNotFound, statusOf(t, conn))
-		for range 20 {
-			s.open("POST", 2, "Content-Length: 100\r\n\r\n")
-		}
-		_, err := io.WriteString(conn, "GET /documents/1 HTTP/1.1\r\nHost: h\r\n\r\n")
-		require.NoError(t, err)
-		require.Equal(t, http.StatusNotFound, statusOf(t, conn))
-	})
+	for name, handler := range map[string]http.HandlerFunc{
+		"handler answers":               func(w http.ResponseWriter, _ *http.Request) { sendFailure(w) },
+		"router answers after a return": silentHandlers["return"],
+		"router answers after a panic":  silentHandlers["panic"],
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cfg := httpfence.Config{MaxRequests: 2, MaxRequestBytes: 4096}
+				s := serveInMemory(t, answerLate(newService(t, cfg).guard, handler, sendFailure))
+				conn := s.open("POST", 1, "\r\n")
+				require.Equal(t, http.StatusInternalServerError, statusOf(t, conn))
+				for range 20 {
+					s.open("POST", 2, "Content-Length: 100\r\n\r\n")
+				}
+				_, err := io.WriteString(conn, "GET /documents/1 HTTP/1.1\r\nHost: h\r\n\r\n")
+				require.NoError(t, err)
+				require.Equal(t, http.StatusInternalServerError, statusOf(t, conn))
+			})
+		})
+	}
 }
 
 func TestSlowClients_OldestBodyIsDropped(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 // Header names used by the protocol.
 const (
 	// TokenHeader carries the lease's token in a request. In a response, it carries
-	// the token with which the request was applied.
+	// the token that the guard has accepted, even if the handler has then failed.
 	TokenHeader = "Fencing-Token"
 	// SharedHeader is "true" in a request whose token belongs to a shared lease.
 	SharedHeader = "Fencing-Shared"
@@ -50,8 +50,9 @@ func tokenOf(h http.Header) (token.Token, error) {
 // segments, encoded slashes or percent signs, backslashes, semicolons, control
 // characters or invalid UTF-8.
 //
-// Names are compared byte by byte. Write your own function if the service ignores
-// case, normalizes Unicode, or selects resources by host or query.
+// Names are compared byte by byte, so /documents/07 and /documents/7 have separate fences. Write
+// your own function if the service parses the segment as a number, ignores case, normalizes
+// Unicode, or selects resources by host or query.
 func ByPath(prefix string) (func(*http.Request) (string, error), error) {
 	if len(prefix) == 0 || prefix[0] != '/' || prefix[len(prefix)-1] != '/' {
 		return nil, fmt.Errorf("%w: prefix %q must begin and end with a slash", token.ErrInvalid, prefix)

@@ -9,39 +9,47 @@ import (
 // streamWriter is the ResponseWriter of a handler that runs with its resource locked. It
 // has no Unwrap or Hijack method, because a hijacked connection could outlive the
 // resource lock.
+//
+// It adds the token header, but never a status, not even the default of 200. Suppose that the guard
+// is a middleware of Echo, and the handler fails and returns its error. Echo sends that error only
+// after the guard has returned. If the guard had sent 200 by then, the client would take the failed
+// write for a success.
 type streamWriter struct {
 	dst   *clientWriter
 	token token.Token
-	wrote bool
+	wrote bool // the final header has been written
 }
 
 // Header implements http.ResponseWriter.
 func (w *streamWriter) Header() http.Header { return w.dst.Header() }
 
-// WriteHeader implements http.ResponseWriter and adds the token header.
+// WriteHeader implements http.ResponseWriter.
 func (w *streamWriter) WriteHeader(status int) {
+	w.setToken()
 	w.wrote = w.wrote || status >= 200
-	w.Header().Set(TokenHeader, w.token.String())
 	w.dst.WriteHeader(status)
 }
 
 // Write implements http.ResponseWriter.
 func (w *streamWriter) Write(b []byte) (int, error) {
-	w.ensureHeader()
+	w.setToken()
+	w.wrote = true
 	return w.dst.Write(b)
 }
 
 // FlushError supports http.ResponseController.
 func (w *streamWriter) FlushError() error {
-	w.ensureHeader()
+	w.setToken()
+	w.wrote = true
 	return w.dst.flush()
 }
 
 // Flush implements http.Flusher.
 func (w *streamWriter) Flush() { _ = w.FlushError() }
 
-func (w *streamWriter) ensureHeader() {
+// setToken sets the token header, which the handler may have changed or removed.
+func (w *streamWriter) setToken() {
 	if !w.wrote {
-		w.WriteHeader(http.StatusOK)
+		w.Header().Set(TokenHeader, w.token.String())
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -40,4 +41,106 @@ func TestResponseWriter_CanFlushButNotHijack(t *testing.T) {
 	r = s.do(call{token: 5, path: "/documents/7?mode=forbidden"})
 	require.Equal(t, 403, r.status)
 	require.Equal(t, "5", r.header.Get(httpfence.TokenHeader))
+}
+
+// answerLate imitates Echo with the guard as one of its middleware. The router keeps the
+// ResponseWriter that the guard gave to handler. After the guard has returned or panicked, the
+// router calls answer with that writer, as Echo calls its error handler.
+func answerLate(guard *httpfence.Guard, handler http.HandlerFunc, answer func(http.ResponseWriter)) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var kept http.ResponseWriter
+		defer func() {
+			_ = recover()
+			if kept != nil {
+				answer(kept)
+			}
+		}()
+		guard.Wrap(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			kept = w
+			handler(w, r)
+		})).ServeHTTP(w, r)
+	})
+}
+
+func sendFailure(w http.ResponseWriter) { http.Error(w, "failed", http.StatusInternalServerError) }
+
+// silentHandlers send no final status.
+var silentHandlers = map[string]http.HandlerFunc{
+	"return":        func(http.ResponseWriter, *http.Request) {},
+	"panic":         func(http.ResponseWriter, *http.Request) { panic("a fault") },
+	"informational": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusEarlyHints) },
+}
+
+func TestResponseWriter_RouterAnswersLate(t *testing.T) {
+	for name, handler := range silentHandlers {
+		t.Run(name, func(t *testing.T) {
+			s := newService(t, httpfence.Config{})
+			s.listen(answerLate(s.guard, handler, sendFailure))
+			write := call{token: 5}
+			sharedRead := call{method: "GET", token: 5, header: http.Header{httpfence.SharedHeader: {"true"}}}
+			for _, c := range []call{write, sharedRead} {
+				r := s.do(c)
+				require.Equal(t, http.StatusInternalServerError, r.status)
+				require.Equal(t, "failed\n", r.body)
+				require.Equal(t, "5", r.header.Get(httpfence.TokenHeader))
+			}
+		})
+	}
+}
+
+// deferredStatus imitates the ResponseWriter of Gin, which records the last status and sends it
+// with the body.
+type deferredStatus struct {
+	http.ResponseWriter
+	status int
+}
+
+func (w *deferredStatus) WriteHeader(status int) { w.status = status }
+
+func (w *deferredStatus) Write(p []byte) (int, error) {
+	w.ResponseWriter.WriteHeader(w.status)
+	return w.ResponseWriter.Write(p)
+}
+
+func (w *deferredStatus) Flush() { w.ResponseWriter.WriteHeader(w.status) }
+
+// In Gin, a handler sets its status on the router's ResponseWriter, and not on the guard's.
+func TestResponseWriter_KeepsStatusOfRouter(t *testing.T) {
+	for name, send := range map[string]func(router, guard http.ResponseWriter){
+		"nothing":             func(_, _ http.ResponseWriter) {},
+		"body through router": func(router, _ http.ResponseWriter) { _, _ = io.WriteString(router, "failed") },
+		"body through guard":  func(_, guard http.ResponseWriter) { _, _ = io.WriteString(guard, "failed") },
+		"flush through guard": func(_, guard http.ResponseWriter) { guard.(http.Flusher).Flush() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			recorder := httptest.NewRecorder()
+			router := &deferredStatus{ResponseWriter: recorder}
+			guarded := newService(t, httpfence.Config{}).guard.Wrap(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				router.WriteHeader(http.StatusInternalServerError)
+				send(router, w)
+			}))
+			guarded.ServeHTTP(router, call{token: 5}.request(t.Context(), "http://service"))
+			router.Flush()
+			require.Equal(t, http.StatusInternalServerError, recorder.Code)
+			require.Equal(t, "5", recorder.Result().Header.Get(httpfence.TokenHeader))
+		})
+	}
+}
+
+func TestResponseWriter_RestoresTokenHeader(t *testing.T) {
+	for name, send := range map[string]func(http.ResponseWriter){
+		"nothing": func(http.ResponseWriter) {},
+		"body":    func(w http.ResponseWriter) { _, _ = io.WriteString(w, "text") },
+		"flush":   func(w http.ResponseWriter) { w.(http.Flusher).Flush() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := serve(t, httpfence.Config{}, func(w http.ResponseWriter, _ *http.Request) {
+				clear(w.Header())
+				send(w)
+			})
+			r := s.do(call{token: 5})
+			require.Equal(t, http.StatusOK, r.status)
+			require.Equal(t, "5", r.header.Get(httpfence.TokenHeader))
+		})
+	}
 }

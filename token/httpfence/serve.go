@@ -220,8 +220,9 @@ func (x *exchange) run(ctx context.Context, r *http.Request, t token.Token, body
 		r.Body = io.NopCloser(bytes.NewReader(body))
 	}
 	dst := &streamWriter{dst: x.client, token: t}
+	dst.setToken() // for a handler that uses its router's ResponseWriter instead of dst, as in Gin
 	x.next.ServeHTTP(dst, r)
-	dst.ensureHeader()
+	dst.setToken() // for a handler that has written nothing
 }
 
 // reject returns the problem for an error of Guard.accept. It hides the details of a failure from

@@ -28,13 +28,22 @@ type Lease interface {
 // Transport is an [http.RoundTripper] that adds a lease's token to each request. When the lease
 // ends, it cancels active requests, including reads of their bodies, and rejects new ones.
 //
-// It returns [token.ErrInvalid] without sending if the token is invalid, if the request already
-// has one, or if the request was redirected to another scheme, host or port, where the token would
-// not be checked.
+// It returns [token.ErrInvalid] without sending if the token is invalid, or if the request already
+// has one.
 //
 // If a write fails after it may have reached the server, the error wraps
-// [token.ErrUnknownOutcome]. A guard's rejection is a normal response; use
-// [Error] to detect it.
+// [token.ErrUnknownOutcome]. [http.Client.Timeout] can replace that error, so set a deadline on the
+// request's context instead. A client that retries can replace it too, so retry in Base. A guard's
+// rejection is a normal response; use [Error] to detect it.
+//
+// # Redirects
+//
+// Transport returns [token.ErrInvalid] for a redirect to another scheme, host or port, where the
+// token would not be checked. It does the same if a write gets status 301, 302 or 303, because an
+// [http.Client] would send a GET in its place.
+//
+// The exception is a 302 or 303 from a guarded handler, whose response has [TokenHeader]. That
+// handler has already run, so an error or rejection of the GET does not mean that the write failed.
 type Transport struct {
 	// Base sends the requests. If nil, http.DefaultTransport is used.
 	Base http.RoundTripper
@@ -74,7 +83,7 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err != nil {
 		err = withCause(ctx, err)
 		end()
-		if trace.maybeSent() && !safeMethod(req) {
+		if trace.maybeSent() && isWrite(req) {
 			err = fmt.Errorf("%w: %w", token.ErrUnknownOutcome, err)
 		}
 		return nil, err
@@ -96,6 +105,9 @@ func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
 		return nil, withCause(ctx, fmt.Errorf("httpfence: request not sent: %w", ctx.Err()))
 	}
 	if err := sameOrigin(req); err != nil {
+		return nil, err
+	}
+	if err := keepsWrite(req); err != nil {
 		return nil, err
 	}
 	if len(req.Header.Values(TokenHeader)) > 0 {
@@ -137,6 +149,35 @@ func sameOrigin(req *http.Request) error {
 	}
 	return nil
 }
+
+// keepsWrite rejects a redirect that has turned a write into a read before a handler ran. Without
+// this rule:
+//
+//  1. A client sends a PUT. A router redirects it to a cleaner path, or a middleware to a login
+//     page.
+//  2. The http.Client follows with a GET, which succeeds.
+//  3. The caller sees status 200, although nothing was written.
+//
+// A handler may answer a write with 302 or 303, to show its result. The token header tells that
+// response from a middleware's. A 301 is rejected even with the header, because a guard around a
+// whole router also adds it to the router's own redirects.
+func keepsWrite(req *http.Request) error {
+	redirect := req.Response
+	if redirect == nil || redirect.Request == nil || !isWrite(redirect.Request) || isWrite(req) {
+		return nil
+	}
+	_, err := tokenOf(redirect.Header)
+	passedGuard := err == nil
+	showsResult := redirect.StatusCode == http.StatusFound || redirect.StatusCode == http.StatusSeeOther
+	if passedGuard && showsResult {
+		return nil
+	}
+	return fmt.Errorf("%w: status %d redirects a %s to %s as a %s, which would not write; check the URL and the credentials",
+		token.ErrInvalid, redirect.StatusCode, redirect.Request.Method, req.URL.Redacted(), req.Method)
+}
+
+// isWrite reports whether a client's request has an unsafe method. An empty method means GET.
+func isWrite(req *http.Request) bool { return req.Method != "" && !safeMethod(req) }
 
 // connTrace records whether a request may have reached the server.
 type connTrace struct{ requested, got atomic.Bool }

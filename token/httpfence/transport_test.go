@@ -1,12 +1,15 @@
 package httpfence_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"path"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -204,6 +207,60 @@ func TestTransport_RejectsCrossHostRedirect(t *testing.T) {
 	r, err := read(resp)
 	require.NoError(t, err)
 	require.Equal(t, "5", r.body, "same-origin redirects keep the token")
+}
+
+func TestTransport_RedirectKeepsWrite(t *testing.T) {
+	// If the path ends with a status, redirect answers with that. Otherwise it reports the method.
+	redirect := func(w http.ResponseWriter, r *http.Request) {
+		status, err := strconv.Atoi(path.Base(r.URL.Path))
+		if err != nil {
+			fmt.Fprint(w, r.Method)
+			return
+		}
+		http.Redirect(w, r, cmp.Or(r.URL.Query().Get("next"), "/documents/target"), status)
+	}
+	s := newService(t, httpfence.Config{})
+	mux := http.NewServeMux()
+	mux.HandleFunc("/router/", redirect)
+	mux.Handle("/documents/", s.guard.Wrap(http.HandlerFunc(redirect)))
+	s.listen(mux)
+	client := http.Client{Transport: &httpfence.Transport{Base: s.server.Client().Transport, Lease: newLease(t, 5)}}
+
+	const refused = ""
+	for _, tc := range []struct {
+		method, path string
+		arrives      string // the method with which the request arrives at the target
+	}{
+		{"PUT", "/router/301", refused},
+		{"POST", "/router/302", refused},
+		{"DELETE", "/router/303", refused},
+		{"PUT", "/router/307", "PUT"},
+		{"PUT", "/router/308", "PUT"},
+		{"PUT", "/documents/301", refused}, // from a router behind the guard
+		{"POST", "/documents/302", "GET"},
+		{"POST", "/documents/303", "GET"},
+		{"PUT", "/documents/307?next=/router/302", refused},
+		{"PUT", "/router/307?next=/documents/303", "GET"},
+		{"POST", "/documents/303?next=/router/301", "GET"},
+		{"GET", "/router/301", "GET"},
+		{"", "/router/302", "GET"},
+		{"OPTIONS", "/router/302", "GET"},
+	} {
+		t.Run(tc.method+tc.path, func(t *testing.T) {
+			req := call{path: tc.path, body: "text"}.request(t.Context(), s.server.URL)
+			req.Method = tc.method
+			resp, err := client.Do(req)
+			if tc.arrives == refused {
+				require.ErrorIs(t, err, token.ErrInvalid)
+				require.ErrorContains(t, errors.Unwrap(err), "/documents/target")
+				return
+			}
+			require.NoError(t, err)
+			r, err := read(resp)
+			require.NoError(t, err)
+			require.Equal(t, tc.arrives, r.body)
+		})
+	}
 }
 
 func TestTransport_RejectsSchemeOrPortChange(t *testing.T) {
