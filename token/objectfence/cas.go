@@ -13,8 +13,9 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// maxPuts limits the attempts at one swap when responses are lost.
-const maxPuts = 3
+// maxAttempts limits the attempts at a conditional write while the object does not change. The
+// pauses between them add up to about 2 seconds, and at most 4.3.
+const maxAttempts = 24
 
 // state is a pointer with its ETag, which is Absent if the pointer does not
 // exist.
@@ -73,7 +74,7 @@ func (g *Guard) fetch(ctx context.Context, cur state) ([]byte, error) {
 }
 
 // updatePointer is the compare-and-swap loop. It replaces the pointer with the
-// result of decide, and retries on conflict until ctx is done. A nil result
+// result of decide, and retries after a conflict; see conflictCounter. A nil result
 // leaves the pointer unchanged.
 func (g *Guard) updatePointer(ctx context.Context, resource string, decide func(cur state) (*pointer, error)) error {
 	id, err := newID()
@@ -91,6 +92,7 @@ func (g *Guard) updatePointerWithID(ctx context.Context, resource, id string, de
 		return contextError(ctx)
 	}
 	defer unlock()
+	var conflicts conflictCounter
 	for try := 0; ; try++ {
 		cur, err := g.read(ctx, resource)
 		if err != nil {
@@ -109,6 +111,9 @@ func (g *Guard) updatePointerWithID(ctx context.Context, resource, id string, de
 			if done || err != nil {
 				return err
 			}
+			if err := conflicts.add(cur.lastSwap()); err != nil {
+				return fmt.Errorf("swap pointer of %.64q: %w", resource, err)
+			}
 		}
 		if err := backoff(ctx, try); err != nil {
 			return err
@@ -116,12 +121,39 @@ func (g *Guard) updatePointerWithID(ctx context.Context, resource, id string, de
 	}
 }
 
+// conflictCounter tells conflicts with other writers from a store that rejects valid writes.
+//
+// Ceph 16 fails every If-Match with a quoted ETag. A caller that took each failure for a conflict
+// would retry forever. A limit on all conflicts would instead fail a caller that has many
+// competitors. But a competitor changes the object, so only conflicts on the same content count.
+// One of those is not enough, because S3 also reports a conflict with a write that is still in
+// progress, and may fail.
+type conflictCounter struct {
+	content string
+	count   int
+}
+
+// add records a failed precondition. content identifies what the caller had read before its write.
+// add returns ErrNoConditionalWrites if the caller should give up.
+func (c *conflictCounter) add(content string) error {
+	if content != c.content {
+		*c = conflictCounter{content: content}
+	}
+	c.count++
+	if c.count < maxAttempts {
+		return nil
+	}
+	return fmt.Errorf("%w: the server failed the precondition of %d writes in a row, although the object had not changed "+
+		"(Ceph 16 answers 412 to every If-Match with a quoted ETag); such a server cannot be used", ErrNoConditionalWrites, c.count)
+}
+
 // swap replaces cur with next. It returns false and no error if it lost a race
 // with another writer and its own write can never take effect.
 //
 // After a lost response the request may still be in flight, so an unchanged
 // pointer does not prove that it failed. In that case swap sends the same request
-// again. Both copies have the same precondition, so at most one succeeds.
+// again. All copies have the same precondition, so at most one succeeds. It pauses
+// before each copy, because an overloaded server fails in the same way.
 //
 // A failed precondition does not prove that the write failed either. A proxy or HTTP
 // client may send the request twice: the first copy succeeds and changes the ETag,
@@ -135,13 +167,12 @@ func (g *Guard) swap(ctx context.Context, cur state, next pointer, id string) (d
 		return false, err
 	}
 	var lost error // the first ambiguous error
-	for range maxPuts {
+	for try := 0; ; try++ {
 		_, err := g.store.PutIf(ctx, PointerName(cur.Resource), body, cur.etag)
 		if err == nil {
 			return true, nil
 		}
-		definite := errors.Is(err, ErrRejected) || errors.Is(err, ErrTooLarge) || errors.Is(err, token.ErrInvalid)
-		if definite && lost == nil {
+		if isRejection(err) && lost == nil {
 			return false, fmt.Errorf("swap pointer of %.64q: %w", cur.Resource, err)
 		}
 		if lost == nil && !errors.Is(err, ErrPreconditionFailed) {
@@ -157,9 +188,19 @@ func (g *Guard) swap(ctx context.Context, cur state, next pointer, id string) (d
 			return false, unknownOutcome(cur.Resource, cmp.Or(lost, err), errors.New("too many later swaps"))
 		case lost == nil || latest.lastSwap() != cur.lastSwap():
 			return false, nil // an ordinary conflict
+		case try+1 == maxAttempts:
+			return false, unknownOutcome(cur.Resource, lost, fmt.Errorf("tried %d times", maxAttempts))
+		}
+		if err := backoff(ctx, try); err != nil {
+			return false, unknownOutcome(cur.Resource, lost, err)
 		}
 	}
-	return false, unknownOutcome(cur.Resource, lost, fmt.Errorf("tried %d times", maxPuts))
+}
+
+// isRejection reports whether an error of PutIf means that the call had no effect, and that a retry
+// would fail too.
+func isRejection(err error) bool {
+	return errors.Is(err, ErrRejected) || errors.Is(err, ErrTooLarge) || errors.Is(err, token.ErrInvalid)
 }
 
 func unknownOutcome(resource string, lost, reason error) error {

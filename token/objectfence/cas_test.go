@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -149,29 +151,163 @@ func TestSwap_LostResponse(t *testing.T) {
 			require.Equal(t, token.Receipt{Token: 5, Value: []byte("wrote new"), Replayed: true}, receipt)
 		}
 	})
-	t.Run("unknown after three attempts", func(t *testing.T) {
-		store := start(t, true)
-		tries := 0
-		store.setFault(func(func() (ETag, error)) (ETag, error) {
-			tries++
-			return Absent, errLost
+	t.Run("unknown after the last attempt", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			store := start(t, true)
+			tries := 0
+			store.setFault(func(func() (ETag, error)) (ETag, error) {
+				tries++
+				return Absent, errLost
+			})
+			_, err := newGuard(t, store).Do(ctx, w, put("new"))
+			require.ErrorIs(t, err, token.ErrUnknownOutcome)
+			require.ErrorIs(t, err, errLost)
+			require.Equal(t, 24, tries)
+			require.Equal(t, "old", contentOf(t, newGuard(t, store), "r"))
 		})
-		_, err := newGuard(t, store).Do(ctx, w, put("new"))
-		require.ErrorIs(t, err, token.ErrUnknownOutcome)
-		require.ErrorIs(t, err, errLost)
-		require.Equal(t, 3, tries)
-		require.Equal(t, "old", contentOf(t, newGuard(t, store), "r"))
+	})
+	t.Run("unknown if canceled during a pause", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			store := start(t, true)
+			store.setFault(func(func() (ETag, error)) (ETag, error) { return Absent, errLost })
+			const timeout = 100 * time.Millisecond // virtual time passes only in a pause
+			ctx, cancel := context.WithTimeout(ctx, timeout)
+			defer cancel()
+			began := time.Now()
+			_, err := newGuard(t, store).Do(ctx, w, put("new"))
+			require.ErrorIs(t, err, token.ErrUnknownOutcome)
+			require.ErrorIs(t, err, errLost)
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			require.Equal(t, timeout, time.Since(began))
+		})
 	})
 	t.Run("unknown if the retry is rejected", func(t *testing.T) {
-		store := start(t, true)
-		store.setFault(func(func() (ETag, error)) (ETag, error) {
-			store.setFault(func(func() (ETag, error)) (ETag, error) { return Absent, ErrRejected })
-			return Absent, errLost
+		synctest.Test(t, func(t *testing.T) {
+			store := start(t, true)
+			store.setFault(func(func() (ETag, error)) (ETag, error) {
+				store.setFault(func(func() (ETag, error)) (ETag, error) { return Absent, ErrRejected })
+				return Absent, errLost
+			})
+			_, err := newGuard(t, store).Do(ctx, w, put("new"))
+			require.ErrorIs(t, err, token.ErrUnknownOutcome)
+			require.ErrorIs(t, err, errLost)
 		})
-		_, err := newGuard(t, store).Do(ctx, w, put("new"))
-		require.ErrorIs(t, err, token.ErrUnknownOutcome)
-		require.ErrorIs(t, err, errLost)
 	})
+}
+
+// refusingStore fails a PutIf without effect if refuse returns an error.
+type refusingStore struct {
+	Store
+	refuse func(match ETag) error
+}
+
+func (s refusingStore) PutIf(ctx context.Context, name Name, body []byte, match ETag) (ETag, error) {
+	if err := s.refuse(match); err != nil {
+		return Absent, err
+	}
+	return s.Store.PutIf(ctx, name, body, match)
+}
+
+// refuseFor returns a store whose conditional writes fail with err for the duration d.
+func refuseFor(d time.Duration, err error) Store {
+	end := time.Now().Add(d)
+	return refusingStore{newMemStore(), func(ETag) error {
+		if time.Now().Before(end) {
+			return err
+		}
+		return nil
+	}}
+}
+
+var errSlowDown = errors.New("503 SlowDown")
+
+// writers are the two kinds of calls that make conditional writes. Each creates an object and
+// replaces it.
+var writers = map[string]func(*testing.T, Store) error{
+	"Check": func(t *testing.T, store Store) error { return Check(t.Context(), store) },
+	"Do": func(t *testing.T, store Store) error {
+		g := newGuard(t, store)
+		for _, entry := range []string{"first", "second"} {
+			if _, err := g.Do(t.Context(), token.Write{Resource: "r", Token: 5}, add(entry)); err != nil {
+				return err
+			}
+		}
+		require.Equal(t, "first\nsecond", contentOf(t, g, "r"))
+		return nil
+	},
+}
+
+// S3 answers 503 when it is overloaded, and 409 while another write of the object is in progress.
+func TestRetry_OutlastsBriefFailure(t *testing.T) {
+	for name, write := range writers {
+		for _, failure := range []error{errSlowDown, ErrPreconditionFailed} {
+			t.Run(fmt.Sprint(name, "/", failure), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					require.NoError(t, write(t, refuseFor(300*time.Millisecond, failure)))
+				})
+			})
+		}
+	}
+}
+
+func TestRetry_EndsOnUnusableStore(t *testing.T) {
+	for _, tc := range []struct {
+		name     string
+		create   error // the result of a write with If-None-Match
+		replace  error // the result of a write with If-Match
+		want     error
+		wantText string
+	}{
+		{"Ceph 16", nil, ErrPreconditionFailed, ErrNoConditionalWrites, "cannot be used"},
+		{"rejects every creation", ErrPreconditionFailed, nil, ErrNoConditionalWrites, "cannot be used"},
+		{"always overloaded", errSlowDown, errSlowDown, errSlowDown, "SlowDown"},
+	} {
+		for name, write := range writers {
+			t.Run(tc.name+"/"+name, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					began := time.Now()
+					store := refusingStore{newMemStore(), func(match ETag) error {
+						require.Less(t, time.Since(began), 5*time.Second, "the call does not give up")
+						if match == Absent {
+							return tc.create
+						}
+						return tc.replace
+					}}
+					err := write(t, store)
+					require.ErrorIs(t, err, tc.want)
+					require.ErrorContains(t, err, tc.wantText)
+				})
+			})
+		}
+	}
+}
+
+// Another process writes the object just before each write, far more often than maxAttempts.
+func TestRetry_OutlastsRealConflicts(t *testing.T) {
+	others := map[string]func(*testing.T, Store){
+		"Check": func(t *testing.T, store Store) { require.NoError(t, Check(t.Context(), store)) },
+		"Do": func(t *testing.T, store Store) {
+			_, err := newGuard(t, store).DeleteUnreferenced(t.Context(), "r") // swaps the pointer
+			require.NoError(t, err)
+		},
+	}
+	for name, write := range writers {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				shared := newMemStore()
+				const contention = time.Minute
+				began := time.Now()
+				store := refusingStore{shared, func(ETag) error {
+					if time.Since(began) < contention {
+						others[name](t, shared)
+					}
+					return nil
+				}}
+				require.NoError(t, write(t, store))
+				require.GreaterOrEqual(t, time.Since(began), contention)
+			})
+		})
+	}
 }
 
 func TestSwap_DefiniteErrors(t *testing.T) {

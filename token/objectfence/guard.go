@@ -244,13 +244,14 @@ var errSuperseded = errors.New("pointer superseded")
 // The change function receives a copy of the current content, or nil before the
 // first write. Do calls it again after each conflict until ctx is done, so it
 // must have no side effects. It deadlocks if it writes to the same resource
-// through g. Each attempt costs three reads and two writes.
+// through g. Each attempt costs three reads and two writes. If the store fails the
+// swap, as an overloaded one does, Do repeats that for a few seconds.
 //
 // Do returns a [*token.StaleError] for a stale token and [token.ErrInvalid] for
 // invalid arguments. It may also return [ErrTooLarge], [ErrCorrupt], [ErrFormat],
-// or an error from change, ctx or the store. After an error or panic the resource
-// is unchanged, unless the error is [token.ErrUnknownOutcome]. An unused version
-// may remain; see [Guard.DeleteUnreferenced].
+// [ErrNoConditionalWrites], or an error from change, ctx or the store. After an error
+// or panic the resource is unchanged, unless the error is [token.ErrUnknownOutcome].
+// An unused version may remain; see [Guard.DeleteUnreferenced].
 func (g *Guard) Do(
 	ctx context.Context, lease token.Lease, change func(ctx context.Context, old []byte) (Update, error),
 ) (receipt token.Receipt, err error) {

@@ -20,7 +20,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	testutil.ReduceGC()
+	testutil.PrepareBubbles()
 	goleak.VerifyTestMain(m)
 }
 

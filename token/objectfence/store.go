@@ -1,6 +1,7 @@
 package objectfence
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,9 +109,10 @@ var (
 )
 
 var (
-	// ErrNoConditionalWrites is returned by [Check] if the store ignores
-	// preconditions, which makes it unsafe for fencing.
-	ErrNoConditionalWrites = errors.New("objectfence: store ignores preconditions")
+	// ErrNoConditionalWrites reports that a store cannot be used for fencing. [Check]
+	// returns it if the store ignores preconditions. Check and every write return it
+	// if the store keeps failing a precondition that holds.
+	ErrNoConditionalWrites = errors.New("objectfence: store does not support conditional writes")
 	// ErrUploadDeleted is returned by [Guard.Put] if [Guard.DeleteUnreferenced]
 	// deleted its upload as abandoned. The resource is unchanged.
 	ErrUploadDeleted = errors.New("objectfence: upload deleted before it was committed")
@@ -125,44 +127,56 @@ var (
 // CheckName is the object that [Check] writes and leaves in the store.
 const CheckName Name = "check"
 
-// Check verifies that store enforces preconditions, and returns
+// Check verifies that store accepts a write exactly if its precondition holds, and returns
 // [ErrNoConditionalWrites] if it does not. Call it at startup: a server or proxy
 // that ignores If-Match reports success while accepting stale writes.
 //
-// It costs one Get and five PutIf calls, and one more of each on first use. If it
-// conflicts with a concurrent Check, it retries until ctx is done.
+// It costs one Get and five PutIf calls, and one more of each on first use. While it
+// conflicts with concurrent checks, it retries until ctx is done. If a write fails
+// otherwise, as on an overloaded server, it retries for a few seconds.
 func Check(ctx context.Context, store Store) error {
 	if store == nil {
 		return fmt.Errorf("%w: store is nil", token.ErrInvalid)
 	}
+	var conflicts conflictCounter
 	for try := 0; ; try++ {
-		err := check(ctx, store)
-		if !errors.Is(err, errConcurrentCheck) {
+		err := check(ctx, store, &conflicts)
+		mayBeTransient := errors.Is(err, errWriteFailed) && try+1 < maxAttempts
+		if !mayBeTransient && !errors.Is(err, errConcurrentCheck) {
 			return err
 		}
-		if err := backoff(ctx, try); err != nil {
-			return err
+		if pauseErr := backoff(ctx, try); pauseErr != nil {
+			return fmt.Errorf("%w (then: %w)", err, pauseErr)
 		}
 	}
 }
 
-var errConcurrentCheck = errors.New("concurrent check")
+// These errors make Check start over.
+var (
+	errConcurrentCheck = errors.New("check: precondition failed, perhaps because of a concurrent check")
+	errWriteFailed     = errors.New("write failed") // and may have taken effect
+)
 
-func check(ctx context.Context, store Store) error {
-	put := func(name Name, match ETag) (ETag, error) {
+// check makes one attempt of Check.
+func check(ctx context.Context, store Store, conflicts *conflictCounter) error {
+	put := func(name Name, match ETag) error {
 		id, err := newID() // a unique body yields a new ETag
 		if err != nil {
-			return Absent, err
+			return err
 		}
-		return store.PutIf(ctx, name, []byte(id+"\n"), match)
+		_, err = store.PutIf(ctx, name, []byte(id+"\n"), match)
+		if err != nil && !isRejection(err) && !errors.Is(err, ErrPreconditionFailed) {
+			return fmt.Errorf("%w: %w", errWriteFailed, err)
+		}
+		return err
 	}
 	// Read first, because some servers create a mistyped bucket on the first write.
 	first, err := store.Get(ctx, CheckName)
 	if errors.Is(err, ErrNotFound) {
-		_, err = put(CheckName, Absent)
+		err = put(CheckName, Absent)
 		switch {
 		case errors.Is(err, ErrPreconditionFailed):
-			return errConcurrentCheck
+			return cmp.Or(conflicts.add(""), errConcurrentCheck)
 		case err != nil:
 			return fmt.Errorf("check: create: %w", err)
 		}
@@ -172,7 +186,7 @@ func check(ctx context.Context, store Store) error {
 		return fmt.Errorf("check: %w", err)
 	}
 	mustFail := func(desc string, name Name, match ETag) error {
-		_, err := put(name, match)
+		err := put(name, match)
 		switch {
 		case err == nil:
 			return fmt.Errorf("%w: %s succeeded", ErrNoConditionalWrites, desc)
@@ -198,10 +212,10 @@ func check(ctx context.Context, store Store) error {
 		}
 		return err
 	}
-	_, err = put(CheckName, first.ETag)
+	err = put(CheckName, first.ETag)
 	switch {
 	case errors.Is(err, ErrPreconditionFailed):
-		return errConcurrentCheck
+		return cmp.Or(conflicts.add(string(first.Body)), errConcurrentCheck)
 	case err != nil:
 		return fmt.Errorf("check: replace: %w", err)
 	}
