@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"path/filepath"
 	"strings"
 	"time"
@@ -27,7 +26,6 @@ func runClient(ctx context.Context, dir string, seeds []string) error {
 		Seeds:   seeds,
 		TLS:     certs.Files(dir, transport.Identity{Client: "worker"}),
 		TTL:     ttl,
-		Logger:  slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged
 	})
 	if err != nil {
 		return err

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"log/slog"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -26,6 +27,7 @@ func main() {
 	dir := flag.String("dir", "", "`directory` for data and certificates (set by the demo)")
 	addrs := flag.String("addrs", "", "`addresses` of the members (set by the demo)")
 	flag.Parse()
+	slog.SetLogLoggerLevel(slog.LevelError) // keeps the demo's output short; by default, warnings are logged too
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 

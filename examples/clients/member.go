@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"path/filepath"
 	"time"
 
@@ -26,8 +25,7 @@ func runMember(ctx context.Context, id int, dir string, addrs []string) error {
 		Seeds:           addrs,
 		Listen:          addrs[id-1],
 		TLS:             certs.Files(dir, transport.Identity{Member: true}),
-		ElectionTimeout: 500 * time.Millisecond,        // shorter than the default to speed up the demo
-		Logger:          slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged
+		ElectionTimeout: 500 * time.Millisecond, // shorter than the default to speed up the demo
 	})
 	if err != nil {
 		return err

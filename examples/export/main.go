@@ -31,6 +31,7 @@ func main() {
 	dir := flag.String("dir", "", "data `directory` (set by the demo)")
 	addrs := flag.String("addrs", "", "`addresses` of all nodes (set by the demo)")
 	flag.Parse()
+	slog.SetLogLoggerLevel(slog.LevelError) // keeps the demo's output short; by default, warnings are logged too
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
@@ -110,7 +111,6 @@ func runNode(ctx context.Context, id uint64, dir string, addrs []string) error {
 		// These are shorter than the defaults to speed up the demo.
 		ElectionTimeout: 500 * time.Millisecond,
 		TTL:             6 * time.Second,
-		Logger:          slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged
 	})
 	if err != nil {
 		return err

@@ -52,6 +52,9 @@ func main() {
 
 	client, err := coordinator.Connect(ctx, coordinator.ClientConfig{Cluster: "example", Seeds: addrs, TLS: transport.Insecure})
 	check(err)
+	starting, stopWaiting := context.WithTimeout(ctx, 30*time.Second)
+	defer stopWaiting()
+	check(nodes[0].WaitAvailable(starting))
 	lease, err := client.Acquire(ctx, "report")
 	check(err)
 	show := func(event string, number int) {

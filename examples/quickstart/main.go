@@ -21,10 +21,17 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
+// timeout ends a demo whose cluster does not work. A normal run takes a few seconds.
+const timeout = 30 * time.Second
+
 func main() {
 	addrs := flag.String("addrs", "127.0.0.1:7301,127.0.0.1:7302,127.0.0.1:7303", "addresses of the three nodes")
 	flag.Parse()
-	if err := run(context.Background(), log.New(os.Stdout, "", 0), strings.Split(*addrs, ",")); err != nil {
+	slog.SetLogLoggerLevel(slog.LevelError) // keeps the demo's output short; by default, warnings are logged too
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	err := run(ctx, log.New(os.Stdout, "", 0), strings.Split(*addrs, ","))
+	cancel()
+	if err != nil {
 		log.Fatal(err)
 	}
 }
@@ -52,7 +59,6 @@ func run(ctx context.Context, out *log.Logger, addrs []string) error {
 			Listen:          addr,
 			TLS:             transport.Insecure, // see examples/clients for mutual TLS
 			ElectionTimeout: 300 * time.Millisecond,
-			Logger:          slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged
 		})
 		if err != nil {
 			return err

@@ -20,6 +20,11 @@ import (
 
 const childEnv = "PALISADE_EXAMPLE_CHILD"
 
+const (
+	readyTimeout = 30 * time.Second // for a node to print "ready"
+	demoTimeout  = 3 * time.Minute
+)
+
 // IsChild reports whether a Cluster started this process. A test binary checks it
 // in TestMain and calls main instead of running the tests.
 func IsChild() bool { return os.Getenv(childEnv) != "" }
@@ -73,7 +78,7 @@ func New(ctx context.Context, out io.Writer) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
+	ctx, cancel := context.WithTimeout(ctx, demoTimeout)
 	return &Cluster{Dir: dir, ctx: ctx, cancel: cancel, out: out, addrs: addrs, procs: map[int]*process{}}, nil
 }
 
@@ -106,13 +111,18 @@ func (c *Cluster) Summarize(summary string, steps func()) {
 }
 
 // Start runs the current executable with the flags -node, -dir and -addrs for each
-// node, and waits until each has printed "ready".
+// node, and waits until each has printed "ready". If a node takes 30 seconds for that, Start
+// fails and kills all nodes.
 func (c *Cluster) Start(nodes ...int) {
 	for _, node := range nodes {
 		c.Do(func() error { return c.start(node) })
 	}
 	for _, node := range nodes {
+		timer := time.AfterFunc(readyTimeout, c.cancel)
 		c.Expect(node, "ready")
+		if !timer.Stop() {
+			c.err = fmt.Errorf("%s was not ready after %v", label(node), readyTimeout)
+		}
 	}
 }
 

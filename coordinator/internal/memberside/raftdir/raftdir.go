@@ -137,7 +137,7 @@ func linkHost(dir, host string) error {
 	}
 	if !linked {
 		if err := os.Symlink(replicasDir, filepath.Join(dir, host)); err != nil {
-			return fmt.Errorf("raftdir: create host name symlink: %w", err)
+			return fmt.Errorf("raftdir: create host name symlink (the file system must support symlinks; on Windows, turn on Developer Mode): %w", err)
 		}
 	}
 	return syncDir(dir)
