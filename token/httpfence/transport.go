@@ -45,7 +45,8 @@ type Lease interface {
 // The exception is a 302 or 303 from a guarded handler, whose response has [TokenHeader]. That
 // handler has already run, so an error or rejection of the GET does not mean that the write failed.
 type Transport struct {
-	// Base sends the requests. If nil, http.DefaultTransport is used.
+	// Base sends the requests. If nil, http.DefaultTransport is used. If Base follows redirects
+	// itself, it can send the token to another origin.
 	Base http.RoundTripper
 	// Lease supplies the token. Required.
 	Lease Lease
@@ -86,6 +87,12 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 		if trace.maybeSent() && isWrite(req) {
 			err = fmt.Errorf("%w: %w", token.ErrUnknownOutcome, err)
 		}
+		return nil, err
+	}
+	// A Base that wraps an http.Client, as retrying ones do, follows redirects itself.
+	if err := keepsWrite(resp.Request); err != nil {
+		_ = resp.Body.Close()
+		end()
 		return nil, err
 	}
 	resp.Request = req
@@ -150,8 +157,8 @@ func sameOrigin(req *http.Request) error {
 	return nil
 }
 
-// keepsWrite rejects a redirect that has turned a write into a read before a handler ran. Without
-// this rule:
+// keepsWrite rejects req if a redirect that led to it has turned a write into a read before a
+// handler ran. Without this rule:
 //
 //  1. A client sends a PUT. A router redirects it to a cleaner path, or a middleware to a login
 //     page.
@@ -162,18 +169,20 @@ func sameOrigin(req *http.Request) error {
 // response from a middleware's. A 301 is rejected even with the header, because a guard around a
 // whole router also adds it to the router's own redirects.
 func keepsWrite(req *http.Request) error {
-	redirect := req.Response
-	if redirect == nil || redirect.Request == nil || !isWrite(redirect.Request) || isWrite(req) {
-		return nil
+	for req != nil && req.Response != nil && req.Response.Request != nil {
+		redirect := req.Response
+		becameRead := isWrite(redirect.Request) && !isWrite(req)
+		_, err := tokenOf(redirect.Header)
+		passedGuard := err == nil
+		showsResult := redirect.StatusCode == http.StatusFound || redirect.StatusCode == http.StatusSeeOther
+		fromHandler := passedGuard && showsResult
+		if becameRead && !fromHandler {
+			return fmt.Errorf("%w: status %d redirects a %s to %s as a %s, which does not write; check the URL and the credentials",
+				token.ErrInvalid, redirect.StatusCode, redirect.Request.Method, req.URL.Redacted(), req.Method)
+		}
+		req = redirect.Request
 	}
-	_, err := tokenOf(redirect.Header)
-	passedGuard := err == nil
-	showsResult := redirect.StatusCode == http.StatusFound || redirect.StatusCode == http.StatusSeeOther
-	if passedGuard && showsResult {
-		return nil
-	}
-	return fmt.Errorf("%w: status %d redirects a %s to %s as a %s, which would not write; check the URL and the credentials",
-		token.ErrInvalid, redirect.StatusCode, redirect.Request.Method, req.URL.Redacted(), req.Method)
+	return nil
 }
 
 // isWrite reports whether a client's request has an unsafe method. An empty method means GET.

@@ -209,6 +209,11 @@ func TestTransport_RejectsCrossHostRedirect(t *testing.T) {
 	require.Equal(t, "5", r.body, "same-origin redirects keep the token")
 }
 
+// followingTransport follows redirects itself, like the RoundTripper of go-retryablehttp.
+type followingTransport struct{ client *http.Client }
+
+func (f followingTransport) RoundTrip(r *http.Request) (*http.Response, error) { return f.client.Do(r) }
+
 func TestTransport_RedirectKeepsWrite(t *testing.T) {
 	// If the path ends with a status, redirect answers with that. Otherwise it reports the method.
 	redirect := func(w http.ResponseWriter, r *http.Request) {
@@ -224,7 +229,10 @@ func TestTransport_RedirectKeepsWrite(t *testing.T) {
 	mux.HandleFunc("/router/", redirect)
 	mux.Handle("/documents/", s.guard.Wrap(http.HandlerFunc(redirect)))
 	s.listen(mux)
-	client := http.Client{Transport: &httpfence.Transport{Base: s.server.Client().Transport, Lease: newLease(t, 5)}}
+	bases := map[string]http.RoundTripper{
+		"plain":     s.server.Client().Transport,
+		"following": followingTransport{s.server.Client()},
+	}
 
 	const refused = ""
 	for _, tc := range []struct {
@@ -234,6 +242,7 @@ func TestTransport_RedirectKeepsWrite(t *testing.T) {
 		{"PUT", "/router/301", refused},
 		{"POST", "/router/302", refused},
 		{"DELETE", "/router/303", refused},
+		{"POST", "/router/302?next=/documents/target/301", refused},
 		{"PUT", "/router/307", "PUT"},
 		{"PUT", "/router/308", "PUT"},
 		{"PUT", "/documents/301", refused}, // from a router behind the guard
@@ -246,20 +255,23 @@ func TestTransport_RedirectKeepsWrite(t *testing.T) {
 		{"", "/router/302", "GET"},
 		{"OPTIONS", "/router/302", "GET"},
 	} {
-		t.Run(tc.method+tc.path, func(t *testing.T) {
-			req := call{path: tc.path, body: "text"}.request(t.Context(), s.server.URL)
-			req.Method = tc.method
-			resp, err := client.Do(req)
-			if tc.arrives == refused {
-				require.ErrorIs(t, err, token.ErrInvalid)
-				require.ErrorContains(t, errors.Unwrap(err), "/documents/target")
-				return
-			}
-			require.NoError(t, err)
-			r, err := read(resp)
-			require.NoError(t, err)
-			require.Equal(t, tc.arrives, r.body)
-		})
+		for name, base := range bases {
+			t.Run(name+"/"+tc.method+tc.path, func(t *testing.T) {
+				client := http.Client{Transport: &httpfence.Transport{Base: base, Lease: newLease(t, 5)}}
+				req := call{path: tc.path, body: "text"}.request(t.Context(), s.server.URL)
+				req.Method = tc.method
+				resp, err := client.Do(req)
+				if tc.arrives == refused {
+					require.ErrorIs(t, err, token.ErrInvalid)
+					require.ErrorContains(t, errors.Unwrap(err), "/documents/target")
+					return
+				}
+				require.NoError(t, err)
+				r, err := read(resp)
+				require.NoError(t, err)
+				require.Equal(t, tc.arrives, r.body)
+			})
+		}
 	}
 }
 
