@@ -64,6 +64,23 @@ jobs:
         env:
           PUSH: kind load docker-image
 
+  other-systems:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-latest, windows-latest]
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+      - run: go run ./examples/quickstart
+      - if: runner.os == 'macOS' # the tests do not support Windows
+        run: go test -count=1 ./...
+
   minimum-go:
     runs-on: ubuntu-latest
     timeout-minutes: 20
