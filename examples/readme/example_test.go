@@ -38,7 +38,7 @@ func readmeMerge(ctx context.Context, c locker, guard fencer, db *sql.DB, mergeA
 		if err := guard.Accept(ctx, leases); err != nil { // from now on, earlier holders cannot write
 			return err
 		}
-		file, err := mergeAlbums(ctx, db, "tom", "ann") // reads both rows, and uploads a new file
+		file, err := mergeAlbums(ctx, db, "tom", "ann") // reads both rows, and uploads to a name that must never be reused
 		if err != nil {
 			return err
 		}

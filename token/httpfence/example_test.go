@@ -52,14 +52,16 @@ func Example() {
 	defer server.Close()
 
 	add := func(lease httpfence.Lease, line string) {
-		req, err := http.NewRequestWithContext(context.Background(), http.MethodPost, server.URL+"/documents/7", strings.NewReader(line))
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+		defer cancel()
+		req, err := http.NewRequestWithContext(ctx, http.MethodPost, server.URL+"/documents/7", strings.NewReader(line))
 		if err != nil {
 			log.Fatal(err)
 		}
 		client := &http.Client{Transport: &httpfence.Transport{Lease: lease}}
 		resp, err := client.Do(req)
 		if err != nil {
-			log.Fatal(err)
+			log.Fatal(err) // after token.ErrUnknownOutcome, the line may have been added
 		}
 		defer resp.Body.Close()
 		var stale *token.StaleError

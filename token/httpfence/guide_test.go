@@ -61,3 +61,46 @@ func TestPruneFences_OldLeaderCreatesResources(t *testing.T) {
 		require.ErrorIs(t, send(http.MethodPut, "/reports/september", leader), token.ErrStale)
 	})
 }
+
+// ginContext imitates gin.Context with one handler after the middleware.
+type ginContext struct {
+	Writer  http.ResponseWriter
+	Request *http.Request
+	pending func(*ginContext) // nil once it has run, or after Abort
+}
+
+func (c *ginContext) Abort() { c.pending = nil }
+
+func (c *ginContext) Next() {
+	if handler := c.pending; handler != nil {
+		c.pending = nil
+		handler(c)
+	}
+}
+
+// This test follows "Routers" in docs/fencing/http.md.
+func TestWrap_InsideGin(t *testing.T) {
+	s := newService(t, httpfence.Config{})
+	guard := s.guard
+	fenced := func(c *ginContext) {
+		passed := false
+		guard.Wrap(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			passed = true
+			c.Request = r
+			c.Next()
+		})).ServeHTTP(c.Writer, c.Request)
+		if !passed {
+			c.Abort() // otherwise Gin runs the handler after a 412
+		}
+	}
+	var handler echoHandler
+	s.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		c := &ginContext{w, r, func(c *ginContext) { handler.ServeHTTP(c.Writer, c.Request) }}
+		fenced(c)
+		c.Next() // Gin continues after a middleware has returned
+	})
+
+	require.Equal(t, "run 1: POST /documents/7 text", s.do(call{token: 5, body: "text"}).body)
+	s.do(call{token: 4}).requireProblem(t, http.StatusPreconditionFailed, "stale-token")
+	require.EqualValues(t, 1, handler.runs.Load())
+}
