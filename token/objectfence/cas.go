@@ -74,7 +74,7 @@ func (g *Guard) fetch(ctx context.Context, cur state) ([]byte, error) {
 }
 
 // updatePointer is the compare-and-swap loop. It replaces the pointer with the
-// result of decide, and retries after a conflict; see conflictCounter. A nil result
+// result of decide, and retries on conflict until ctx is done. A nil result
 // leaves the pointer unchanged.
 func (g *Guard) updatePointer(ctx context.Context, resource string, decide func(cur state) (*pointer, error)) error {
 	id, err := newID()
@@ -92,7 +92,6 @@ func (g *Guard) updatePointerWithID(ctx context.Context, resource, id string, de
 		return contextError(ctx)
 	}
 	defer unlock()
-	var conflicts conflictCounter
 	for try := 0; ; try++ {
 		cur, err := g.read(ctx, resource)
 		if err != nil {
@@ -111,9 +110,6 @@ func (g *Guard) updatePointerWithID(ctx context.Context, resource, id string, de
 			if done || err != nil {
 				return err
 			}
-			if err := conflicts.add(cur.lastSwap()); err != nil {
-				return fmt.Errorf("swap pointer of %.64q: %w", resource, err)
-			}
 		}
 		if err := backoff(ctx, try); err != nil {
 			return err
@@ -121,46 +117,20 @@ func (g *Guard) updatePointerWithID(ctx context.Context, resource, id string, de
 	}
 }
 
-// conflictCounter tells conflicts with other writers from a store that rejects valid writes.
-//
-// Ceph 16 fails every If-Match with a quoted ETag. A caller that took each failure for a conflict
-// would retry forever. A limit on all conflicts would instead fail a caller that has many
-// competitors. But a competitor changes the object, so only conflicts on the same content count.
-// One of those is not enough, because S3 also reports a conflict with a write that is still in
-// progress, and may fail.
-type conflictCounter struct {
-	content string
-	count   int
-}
-
-// add records a failed precondition. content identifies what the caller had read before its write.
-// add returns ErrNoConditionalWrites if the caller should give up.
-func (c *conflictCounter) add(content string) error {
-	if content != c.content {
-		*c = conflictCounter{content: content}
-	}
-	c.count++
-	if c.count < maxAttempts {
-		return nil
-	}
-	return fmt.Errorf("%w: the server failed the precondition of %d writes in a row, although the object had not changed "+
-		"(Ceph 16 answers 412 to every If-Match with a quoted ETag); such a server cannot be used", ErrNoConditionalWrites, c.count)
-}
-
 // swap replaces cur with next. It returns false and no error if it lost a race
 // with another writer and its own write can never take effect.
 //
-// After a lost response the request may still be in flight, so an unchanged
-// pointer does not prove that it failed. In that case swap sends the same request
-// again. All copies have the same precondition, so at most one succeeds. It pauses
-// before each copy, because an overloaded server fails in the same way.
-//
-// A failed precondition does not prove that the write failed either. A proxy or HTTP
-// client may send the request twice: the first copy succeeds and changes the ETag,
-// and swap receives the rejection of the second. Treating that as a conflict would
+// A failed request does not prove that the write failed. Its response may be lost. Or
+// a proxy or HTTP client may send the request twice: the first copy succeeds, and swap
+// receives the failed precondition of the second. Treating that as a conflict would
 // apply the write again. So swap reads the pointer and looks for its own ID. If more
 // swaps have happened since cur than a pointer lists, the ID may have been dropped,
 // and the outcome is unknown.
+//
+// An unchanged pointer proves nothing either, because a copy may still be in flight.
+// In that case swap sends the same request again. All copies have the same
+// precondition, so at most one succeeds. It pauses before each, because the server may
+// be overloaded.
 func (g *Guard) swap(ctx context.Context, cur state, next pointer, id string) (done bool, err error) {
 	body, err := next.withSwap(id).encode()
 	if err != nil {
@@ -175,26 +145,34 @@ func (g *Guard) swap(ctx context.Context, cur state, next pointer, id string) (d
 		if isRejection(err) && lost == nil {
 			return false, fmt.Errorf("swap pointer of %.64q: %w", cur.Resource, err)
 		}
-		if lost == nil && !errors.Is(err, ErrPreconditionFailed) {
-			lost = err
-		}
+		lost = cmp.Or(lost, err)
 		latest, readErr := g.read(ctx, cur.Resource)
 		switch {
 		case readErr != nil:
-			return false, unknownOutcome(cur.Resource, cmp.Or(lost, err), readErr)
+			return false, unknownOutcome(cur.Resource, lost, readErr)
 		case latest.hasSwap(id):
 			return true, nil
 		case !latest.hasSwapsSince(cur.lastSwap()):
-			return false, unknownOutcome(cur.Resource, cmp.Or(lost, err), errors.New("too many later swaps"))
-		case lost == nil || latest.lastSwap() != cur.lastSwap():
+			return false, unknownOutcome(cur.Resource, lost, errors.New("too many later swaps"))
+		case latest.lastSwap() != cur.lastSwap():
 			return false, nil // an ordinary conflict
 		case try+1 == maxAttempts:
-			return false, unknownOutcome(cur.Resource, lost, fmt.Errorf("tried %d times", maxAttempts))
+			return false, unknownOutcome(cur.Resource, lost, exhausted(err))
 		}
 		if err := backoff(ctx, try); err != nil {
 			return false, unknownOutcome(cur.Resource, lost, err)
 		}
 	}
+}
+
+// exhausted returns the error for a write that has failed maxAttempts times, although no other
+// writer has changed the object. last is the error of the last attempt.
+func exhausted(last error) error {
+	if !errors.Is(last, ErrPreconditionFailed) {
+		return fmt.Errorf("tried %d times: %w", maxAttempts, last)
+	}
+	return fmt.Errorf("%w: the server keeps failing a precondition that holds, as Ceph 16 does for every If-Match "+
+		"with a quoted ETag; a server that always does so cannot be used: %w", ErrNoConditionalWrites, last)
 }
 
 // isRejection reports whether an error of PutIf means that the call had no effect, and that a retry

@@ -1,6 +1,7 @@
 package objectfence
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -275,6 +276,7 @@ func TestRetry_EndsOnUnusableStore(t *testing.T) {
 					}}
 					err := write(t, store)
 					require.ErrorIs(t, err, tc.want)
+					require.ErrorIs(t, err, cmp.Or(tc.create, tc.replace), "the server's error")
 					require.ErrorContains(t, err, tc.wantText)
 				})
 			})
@@ -282,7 +284,28 @@ func TestRetry_EndsOnUnusableStore(t *testing.T) {
 	}
 }
 
-// Another process writes the object just before each write, far more often than maxAttempts.
+func TestCheck_DoesNotRetryRejection(t *testing.T) {
+	puts := 0
+	err := Check(t.Context(), refusingStore{newMemStore(), func(ETag) error {
+		puts++
+		return ErrRejected
+	}})
+	require.ErrorIs(t, err, ErrRejected)
+	require.Equal(t, 1, puts)
+}
+
+func TestCheck_FailsIfContextEndsDuringPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		err := Check(ctx, refuseFor(time.Hour, errSlowDown))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorIs(t, err, errSlowDown)
+	})
+}
+
+// Another process writes the object just before each write, far more often than maxAttempts. The
+// server is then overloaded for a moment.
 func TestRetry_OutlastsRealConflicts(t *testing.T) {
 	others := map[string]func(*testing.T, Store){
 		"Check": func(t *testing.T, store Store) { require.NoError(t, Check(t.Context(), store)) },
@@ -298,8 +321,11 @@ func TestRetry_OutlastsRealConflicts(t *testing.T) {
 				const contention = time.Minute
 				began := time.Now()
 				store := refusingStore{shared, func(ETag) error {
-					if time.Since(began) < contention {
+					switch elapsed := time.Since(began); {
+					case elapsed < contention:
 						others[name](t, shared)
+					case elapsed < contention+300*time.Millisecond:
+						return errSlowDown
 					}
 					return nil
 				}}
@@ -383,6 +409,27 @@ func TestSwap_RepeatedPutIsNotAppliedTwice(t *testing.T) {
 		require.Equal(t, 1, strings.Count(contentOf(t, g, "r"), "mine"))
 		require.ErrorIs(t, err, want)
 	}
+}
+
+// A proxy sends a PUT twice. The server rejects the second copy with 409, because it is still
+// writing the first. That takes effect after the guard has read the unchanged pointer.
+func TestSwap_PutInProgressIsNotAppliedTwice(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := newMemStore()
+		store.setFault(func(first func() (ETag, error)) (ETag, error) {
+			store.setFault(nil)
+			go func() {
+				time.Sleep(time.Nanosecond) // ends in the guard's next pause
+				_, _ = first()
+			}()
+			return Absent, ErrPreconditionFailed
+		})
+		g := newGuard(t, store)
+		_, err := g.Do(t.Context(), token.Write{Resource: "r", Token: 5}, add("mine"))
+		require.NoError(t, err)
+		time.Sleep(time.Second) // for the first copy, if the random pause was shorter
+		require.Equal(t, "mine", contentOf(t, g, "r"))
+	})
 }
 
 func TestBackoff_Limit(t *testing.T) {

@@ -1,7 +1,7 @@
 package objectfence
 
 import (
-	"cmp"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -111,7 +111,8 @@ var (
 var (
 	// ErrNoConditionalWrites reports that a store cannot be used for fencing. [Check]
 	// returns it if the store ignores preconditions. Check and every write return it
-	// if the store keeps failing a precondition that holds.
+	// if the store keeps failing a precondition that holds, which a conflict (409) that
+	// lasts for seconds can also cause.
 	ErrNoConditionalWrites = errors.New("objectfence: store does not support conditional writes")
 	// ErrUploadDeleted is returned by [Guard.Put] if [Guard.DeleteUnreferenced]
 	// deleted its upload as abandoned. The resource is unchanged.
@@ -131,18 +132,24 @@ const CheckName Name = "check"
 // [ErrNoConditionalWrites] if it does not. Call it at startup: a server or proxy
 // that ignores If-Match reports success while accepting stale writes.
 //
-// It costs one Get and five PutIf calls, and one more of each on first use. While it
-// conflicts with concurrent checks, it retries until ctx is done. If a write fails
-// otherwise, as on an overloaded server, it retries for a few seconds.
+// It costs one Get and five PutIf calls, and one more of each on first use. While
+// concurrent checks change the object, it retries until ctx is done. If its writes fail
+// otherwise, as on an overloaded server, it makes 24 attempts, with pauses of about 2 seconds
+// in total.
 func Check(ctx context.Context, store Store) error {
 	if store == nil {
 		return fmt.Errorf("%w: store is nil", token.ErrInvalid)
 	}
 	var conflicts conflictCounter
+	failures := 0
 	for try := 0; ; try++ {
 		err := check(ctx, store, &conflicts)
-		mayBeTransient := errors.Is(err, errWriteFailed) && try+1 < maxAttempts
-		if !mayBeTransient && !errors.Is(err, errConcurrentCheck) {
+		if errors.Is(err, errWriteFailed) {
+			failures++
+			if failures == maxAttempts {
+				return exhausted(err)
+			}
+		} else if !errors.Is(err, errConcurrentCheck) {
 			return err
 		}
 		if pauseErr := backoff(ctx, try); pauseErr != nil {
@@ -156,6 +163,31 @@ var (
 	errConcurrentCheck = errors.New("check: precondition failed, perhaps because of a concurrent check")
 	errWriteFailed     = errors.New("write failed") // and may have taken effect
 )
+
+// conflictCounter tells concurrent checks from a store that rejects valid writes.
+//
+// Ceph 16 fails every If-Match with a quoted ETag. If Check took each failure for a concurrent
+// check, it would retry forever. A limit on all conflicts would instead fail Check when many
+// processes start together. But their checks change the object, so only conflicts on the same
+// content count. One of those is not enough, because S3 also reports a conflict with a write that
+// is still in progress, and may fail.
+type conflictCounter struct {
+	content []byte
+	count   int
+}
+
+// add records that a write failed its precondition with err, after Check had read content. It
+// returns errConcurrentCheck, or ErrNoConditionalWrites if Check should give up.
+func (c *conflictCounter) add(content []byte, err error) error {
+	if !bytes.Equal(content, c.content) {
+		*c = conflictCounter{content: content}
+	}
+	c.count++
+	if c.count == maxAttempts {
+		return exhausted(err)
+	}
+	return errConcurrentCheck
+}
 
 // check makes one attempt of Check.
 func check(ctx context.Context, store Store, conflicts *conflictCounter) error {
@@ -176,7 +208,7 @@ func check(ctx context.Context, store Store, conflicts *conflictCounter) error {
 		err = put(CheckName, Absent)
 		switch {
 		case errors.Is(err, ErrPreconditionFailed):
-			return cmp.Or(conflicts.add(""), errConcurrentCheck)
+			return conflicts.add(nil, err)
 		case err != nil:
 			return fmt.Errorf("check: create: %w", err)
 		}
@@ -215,7 +247,7 @@ func check(ctx context.Context, store Store, conflicts *conflictCounter) error {
 	err = put(CheckName, first.ETag)
 	switch {
 	case errors.Is(err, ErrPreconditionFailed):
-		return cmp.Or(conflicts.add(string(first.Body)), errConcurrentCheck)
+		return conflicts.add(first.Body, err)
 	case err != nil:
 		return fmt.Errorf("check: replace: %w", err)
 	}

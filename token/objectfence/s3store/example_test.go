@@ -5,6 +5,7 @@ import (
 	"io"
 	"log"
 	"os"
+	"time"
 
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
@@ -33,7 +34,9 @@ func replaceReport(ctx context.Context, bucket string, lease token.Lease) error 
 	if err != nil {
 		return err
 	}
-	if err := objectfence.Check(ctx, store); err != nil {
+	checking, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	if err := objectfence.Check(checking, store); err != nil {
 		return err
 	}
 	guard, err := objectfence.New(objectfence.Config{Store: store})
