@@ -7,7 +7,8 @@
 // # Headers
 //
 // A request carries its token in Fencing-Token, in decimal. The header must not be repeated. The
-// response to a request that has passed the check carries the same header.
+// response to a request that has passed the check carries the same header. A router's answer to a
+// handler's panic may lack it, and so may its redirect after a handler's error.
 //
 // The handler gets the headers that the guard has checked. The guard removes other
 // spellings of its headers, such as Fencing_Token, their names from Connection, and

@@ -221,7 +221,15 @@ func (x *exchange) run(ctx context.Context, r *http.Request, t token.Token, body
 	}
 	dst := &streamWriter{dst: x.client, token: t}
 	dst.setToken() // for a handler that uses its router's ResponseWriter instead of dst, as in Gin
+	returned := false
+	defer func() {
+		if !returned {
+			// A middleware may answer the panic with a redirect; see streamWriter.WriteHeader.
+			dst.Header().Del(TokenHeader)
+		}
+	}()
 	x.next.ServeHTTP(dst, r)
+	returned = true
 	dst.setToken() // for a handler that has written nothing
 }
 

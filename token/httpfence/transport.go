@@ -45,8 +45,9 @@ type Lease interface {
 // The exception is a 302 or 303 from a guarded handler, whose response has [TokenHeader]. That
 // handler has already run, so an error or rejection of the GET does not mean that the write failed.
 type Transport struct {
-	// Base sends the requests. If nil, http.DefaultTransport is used. If Base follows redirects
-	// itself, it can send the token to another origin.
+	// Base sends the requests. If nil, http.DefaultTransport is used. Base should leave
+	// redirects to the caller: one that follows them can send the token to another origin. If Base
+	// retries, a rejection does not prove that an earlier attempt has failed.
 	Base http.RoundTripper
 	// Lease supplies the token. Required.
 	Lease Lease
@@ -166,7 +167,7 @@ func sameOrigin(req *http.Request) error {
 //  3. The caller sees status 200, although nothing was written.
 //
 // A handler may answer a write with 302 or 303, to show its result. The token header tells that
-// response from a middleware's. A 301 is rejected even with the header, because a guard around a
+// response from one that was sent before the guard. A 301 is rejected even with the header, because a guard around a
 // whole router also adds it to the router's own redirects.
 func keepsWrite(req *http.Request) error {
 	for req != nil && req.Response != nil && req.Response.Request != nil {
@@ -174,15 +175,20 @@ func keepsWrite(req *http.Request) error {
 		becameRead := isWrite(redirect.Request) && !isWrite(req)
 		_, err := tokenOf(redirect.Header)
 		passedGuard := err == nil
-		showsResult := redirect.StatusCode == http.StatusFound || redirect.StatusCode == http.StatusSeeOther
-		fromHandler := passedGuard && showsResult
+		fromHandler := passedGuard && showsResult(redirect.StatusCode)
 		if becameRead && !fromHandler {
-			return fmt.Errorf("%w: status %d redirects a %s to %s as a %s, which does not write; check the URL and the credentials",
+			return fmt.Errorf("%w: status %d redirects a %s to %s as a %s, so the write may be lost; check the URL and the credentials",
 				token.ErrInvalid, redirect.StatusCode, redirect.Request.Method, req.URL.Redacted(), req.Method)
 		}
 		req = redirect.Request
 	}
 	return nil
+}
+
+// showsResult reports whether status is a redirect with which a handler may answer a write that it
+// has applied.
+func showsResult(status int) bool {
+	return status == http.StatusFound || status == http.StatusSeeOther
 }
 
 // isWrite reports whether a client's request has an unsafe method. An empty method means GET.

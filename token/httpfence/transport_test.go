@@ -210,9 +210,23 @@ func TestTransport_RejectsCrossHostRedirect(t *testing.T) {
 }
 
 // followingTransport follows redirects itself, like the RoundTripper of go-retryablehttp.
-type followingTransport struct{ client *http.Client }
+type followingTransport struct {
+	t      *testing.T
+	client *http.Client
+}
 
-func (f followingTransport) RoundTrip(r *http.Request) (*http.Response, error) { return f.client.Do(r) }
+func (f followingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	resp, err := f.client.Do(r)
+	if err != nil {
+		return nil, err
+	}
+	data, err := io.ReadAll(resp.Body)
+	require.NoError(f.t, errors.Join(err, resp.Body.Close()))
+	body := &trackedBody{Reader: strings.NewReader(string(data))}
+	resp.Body = body
+	f.t.Cleanup(func() { require.True(f.t, body.closed, "the body of a response was not closed") })
+	return resp, nil
+}
 
 func TestTransport_RedirectKeepsWrite(t *testing.T) {
 	// If the path ends with a status, redirect answers with that. Otherwise it reports the method.
@@ -231,7 +245,7 @@ func TestTransport_RedirectKeepsWrite(t *testing.T) {
 	s.listen(mux)
 	bases := map[string]http.RoundTripper{
 		"plain":     s.server.Client().Transport,
-		"following": followingTransport{s.server.Client()},
+		"following": followingTransport{t, s.server.Client()},
 	}
 
 	const refused = ""
@@ -272,6 +286,36 @@ func TestTransport_RedirectKeepsWrite(t *testing.T) {
 				require.Equal(t, tc.arrives, r.body)
 			})
 		}
+	}
+}
+
+// A router's error handler redirects to a page that explains the failure.
+func TestTransport_RejectsRedirectAfterFailedHandler(t *testing.T) {
+	redirect := func(w http.ResponseWriter) {
+		w.Header().Set("Location", "/error")
+		w.WriteHeader(http.StatusSeeOther)
+	}
+	guard := newService(t, httpfence.Config{}).guard
+	for name, router := range map[string]http.Handler{
+		"Echo, after an error": answerLate(guard, silentHandlers["return"], redirect),
+		"Echo, after a panic":  answerLate(guard, silentHandlers["panic"], redirect),
+		"net/http, after a panic": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			defer func() {
+				_ = recover()
+				redirect(w)
+			}()
+			guard.Wrap(silentHandlers["panic"]).ServeHTTP(w, r)
+		}),
+	} {
+		t.Run(name, func(t *testing.T) {
+			mux := http.NewServeMux()
+			mux.Handle("/documents/", router)
+			mux.HandleFunc("/error", func(http.ResponseWriter, *http.Request) { t.Error("the redirect was followed") })
+			server := newServer(t, mux.ServeHTTP)
+			client := http.Client{Transport: &httpfence.Transport{Base: server.Client().Transport, Lease: newLease(t, 5)}}
+			_, err := client.Do(call{}.request(t.Context(), server.URL))
+			require.ErrorIs(t, err, token.ErrInvalid)
+		})
 	}
 }
 
