@@ -23,6 +23,10 @@ import (
 
 const throttledWarning = "TLS handshakes are being throttled"
 
+// largeBacklog holds all connections of a flood that must not fill the backlog. The default size
+// depends on the machine's limit of open files.
+const largeBacklog = 4096
+
 // signingTime is the virtual time that a slowKey takes.
 const signingTime = 10 * time.Millisecond
 
@@ -95,6 +99,7 @@ func TestFlood_HasBoundedShare(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(c.processors))
 			withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+				netstream.SetBacklogLimit(t, largeBacklog)
 				listener, key := n.slowListener()
 				dialer := n.dialer()
 				established := dialer.mustDial(t, listenerAddress)
@@ -145,6 +150,7 @@ func TestFlood_LaterStepsAreThrottled(t *testing.T) {
 func TestFlood_OverloadFromOneSourceMakesProgress(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		netstream.SetBacklogLimit(t, largeBacklog)
 		_, key := n.slowListener()
 		dialer := n.dialer()
 		var dials sync.WaitGroup
