@@ -169,7 +169,10 @@ var environmentConflicts = []openCase{
 	}},
 	{name: "port in use, wildcard listener", wantErr: syscall.EADDRINUSE, wantText: []string{"address in use"}, prepare: func(t *testing.T, args *openArgs) func() {
 		args.cfg.Listen = ""
-		return occupyPort(t, args.cfg.Seeds[0])
+		// Occupy the wildcard address itself, because macOS allows it beside 127.0.0.1.
+		_, port, err := net.SplitHostPort(args.cfg.Seeds[0])
+		require.NoError(t, err)
+		return occupyPort(t, ":"+port)
 	}},
 	{name: "port and directory in use", wantErr: transport.ErrAddressInUse, wantText: []string{"directory in use", "DIR"}, opensLog: true, prepare: inUse(func(*openArgs) {})},
 	{name: "non-local address", wantErr: syscall.EADDRNOTAVAIL, wantText: []string{`"192.0.2.1:7400"`}, prepare: withConfig(func(c *member.Config) {
