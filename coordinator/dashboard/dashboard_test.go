@@ -610,6 +610,7 @@ func TestDashboard_UnconfirmedWithoutQuorum(t *testing.T) {
 		s.enqueue(1, 1, "k1")
 		delayed := s.hold(2, []coordinator.AcquireOption{coordinator.WithMinHold(time.Hour)}, "k2")
 		require.NoError(t, delayed.Release(testContext(t)))
+		synctest.Wait() // the pages read replicas that may not have applied the release yet
 		statePattern := regexp.MustCompile(`(?:data-is=|state": ?)"(held|minimum hold|unconfirmed)"`)
 		wantStates := func(want ...string) {
 			t.Helper()
