@@ -52,6 +52,7 @@ func customerKey(i int) string { return fmt.Sprintf("customer/%08d/billing", i) 
 
 func TestMemory_FinishedRequestsAreFreed(t *testing.T) {
 	ctx, dir := t.Context(), t.TempDir()
+	heapBytes := testutil.HeapWithoutMemTables(t)
 	c := openForMeasurement(t, dir)
 	_, err := c.Acquire(ctx, "held")
 	require.NoError(t, err)
@@ -75,7 +76,7 @@ func TestMemory_FinishedRequestsAreFreed(t *testing.T) {
 	heapAfter := func(from, to int) int64 {
 		forEach(t, from, to, iteration)
 		require.Eventually(t, func() bool { return c.Status().Requests == 1 }, time.Minute, time.Millisecond)
-		return testutil.HeapBytes()
+		return heapBytes()
 	}
 	const warmup = 10_000
 	before := heapAfter(0, warmup)
@@ -120,18 +121,19 @@ func TestMemory_BytesAllocatedPerPair(t *testing.T) {
 // A cluster must be able to hold a million leases. The limit covers the replica, the
 // ordered index of its keys, the session, and the Lease with its copy of the key (32 bytes).
 func TestMemory_BytesPerLease(t *testing.T) {
+	heapBytes := testutil.HeapWithoutMemTables(t)
 	c := openForMeasurement(t, t.TempDir())
 	const count = 50_000
 	keys, leases := make([]string, count), make([]*coordinator.Lease, count)
 	for i := range keys {
 		keys[i] = customerKey(i)
 	}
-	before := testutil.HeapBytes()
+	before := heapBytes()
 	forEach(t, 0, count, func(i int) (err error) {
 		leases[i], err = c.Acquire(t.Context(), keys[i])
 		return err
 	})
-	perLease := (testutil.HeapBytes() - before) / count
+	perLease := (heapBytes() - before) / count
 	t.Logf("%d bytes per lease", perLease)
 	require.Less(t, perLease, int64(852))
 	runtime.KeepAlive(keys)

@@ -11,6 +11,7 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -156,4 +157,40 @@ func HeapBytes() int64 {
 	var stats runtime.MemStats
 	runtime.ReadMemStats(&stats)
 	return int64(stats.HeapAlloc)
+}
+
+// HeapWithoutMemTables returns a function that is like [HeapBytes], but omits Pebble's memtables.
+// Call it before opening a member, in a test that is not parallel.
+//
+// With cgo, Pebble allocates its memtables outside the Go heap. Without cgo they are on the heap,
+// and each is twice as large as the last, up to a limit. That would look like a leak of megabytes.
+func HeapWithoutMemTables(t testing.TB) (heapBytes func() int64) {
+	// The heap profile has one sample per this many bytes, on average. The smallest memtable has
+	// 256 KiB, so the profile misses it with a probability of e^-32.
+	const profileRate = 8 << 10
+	previousRate := runtime.MemProfileRate
+	runtime.MemProfileRate = profileRate
+	t.Cleanup(func() { runtime.MemProfileRate = previousRate })
+
+	return func() int64 {
+		bytes := HeapBytes()
+		var records []runtime.MemProfileRecord
+		n, complete := runtime.MemProfile(nil, false)
+		for !complete {
+			records = make([]runtime.MemProfileRecord, 2*n)
+			n, complete = runtime.MemProfile(records, false)
+		}
+		for _, record := range records[:n] {
+			if slices.ContainsFunc(record.Stack(), inPebbleAllocator) {
+				bytes -= record.InUseBytes()
+			}
+		}
+		return bytes
+	}
+}
+
+// inPebbleAllocator reports whether a stack frame is in the function that allocates memtables.
+func inPebbleAllocator(pc uintptr) bool {
+	frame, _ := runtime.CallersFrames([]uintptr{pc}).Next()
+	return frame.Function == "github.com/cockroachdb/pebble/v2/internal/manual.New"
 }

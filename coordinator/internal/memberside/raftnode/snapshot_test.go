@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
-	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -210,14 +209,6 @@ func transferTime(bytes, bytesPerSecond int) time.Duration {
 	return time.Duration(bytes) * time.Second / time.Duration(bytesPerSecond)
 }
 
-func liveHeap() int {
-	runtime.GC()
-	runtime.GC() // empties the sync.Pools
-	var stats runtime.MemStats
-	runtime.ReadMemStats(&stats)
-	return int(stats.HeapAlloc)
-}
-
 // The writes would truncate the leader's log many times during each transfer.
 func TestSnapshot_SlowLink(t *testing.T) {
 	for _, test := range []struct {
@@ -349,9 +340,10 @@ func TestSnapshot_30MiBOver8Mbit(t *testing.T) {
 	testutil.Integration(t)
 	simulate(t, "with writes", func(t *testing.T) {
 		const bytes = 30 * mebibyte
+		heapBytes := testutil.HeapWithoutMemTables(t)
 		c := startSlow(t, shortLog())
 		c.needSnapshot(bytes, 8*megabit)
-		before := liveHeap()
+		before := heapBytes()
 		growth := 0
 		steps := 0
 		took := c.catchUp(20*time.Millisecond, func() {
@@ -361,7 +353,7 @@ func TestSnapshot_30MiBOver8Mbit(t *testing.T) {
 			// disk. The limit is for what stays in memory during the transfer.
 			synctest.Wait()
 			if steps%200 == 0 && c.slow.node.Stats(1).SnapshotsInstalled == 0 {
-				growth = max(growth, liveHeap()-before)
+				growth = max(growth, int(heapBytes()-before))
 			}
 		})
 		t.Logf("caught up in %v; %.1f MiB sent; the heap of all nodes grew by %.1f MiB", took, float64(c.sent())/mebibyte, float64(growth)/mebibyte)

@@ -32,6 +32,7 @@ func TestClients_Churn(t *testing.T) {
 		const workers, perRound = 50, 200
 		rounds := testutil.ByTier(0, 4, 100)
 		maxSessions := testutil.ByTier(0, 150, 4096)
+		heapBytes := testutil.HeapWithoutMemTables(t)
 		m := harness.New(t, 3, harness.Unchecked, locktest.WithConfig(func(_ int, cfg *member.Config) {
 			cfg.Groups, cfg.ClientLimits.MaxSessions = 1, maxSessions
 		}))
@@ -59,7 +60,7 @@ func TestClients_Churn(t *testing.T) {
 
 			sessions := members[0].Status().Groups[0].OpenSessions
 			require.LessOrEqual(t, sessions, maxSessions+len(members))
-			heap, goroutines = append(heap, testutil.HeapBytes()), append(goroutines, int64(runtime.NumGoroutine()))
+			heap, goroutines = append(heap, heapBytes()), append(goroutines, int64(runtime.NumGoroutine()))
 			t.Logf("%d clients: heap %d KiB, %d goroutines, %d sessions", (round+1)*perRound, heap[round]>>10, goroutines[round], sessions)
 		}
 		// The session table is full in the first half of the run.
