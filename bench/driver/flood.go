@@ -154,9 +154,14 @@ func (s *floodService) operation(ctx context.Context, kind Flood, c floodClient,
 // reattach shuts down all TCP connections of this process. Each client then dials and attaches
 // again, and its member copies and sends all its leases. reattach returns when they all work again.
 func (s *floodService) reattach(ctx context.Context) error {
-	files, err := os.ReadDir("/dev/fd")
-	for _, file := range files {
-		fd, _ := strconv.Atoi(file.Name())
+	dir, err := os.Open("/dev/fd")
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	names, err := dir.Readdirnames(0) // os.ReadDir fails on macOS (go.dev/issue/80143)
+	for _, name := range names {
+		fd, _ := strconv.Atoi(name)
 		peer, _ := syscall.Getpeername(fd) // nil unless fd is a connection
 		if _, isTCP := peer.(*syscall.SockaddrInet4); isTCP {
 			_ = syscall.Shutdown(fd, syscall.SHUT_RDWR) // it may have closed meanwhile

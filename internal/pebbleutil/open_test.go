@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/pebbletest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 func TestMain(m *testing.M) { pebbletest.Main(m) }
@@ -230,7 +231,7 @@ func TestOpen_FailureLeaksNoFiles(t *testing.T) {
 	dir := t.TempDir()
 	_, err := vfs.Clone(crashedDisk(t), vfs.Default, "db", dir)
 	require.NoError(t, err)
-	names := func(dir string) (list []string) {
+	names := func() (list []string) {
 		entries, err := os.ReadDir(dir)
 		require.NoError(t, err)
 		for _, entry := range entries {
@@ -238,7 +239,12 @@ func TestOpen_FailureLeaksNoFiles(t *testing.T) {
 		}
 		return list
 	}
-	files, descriptors := names(dir), names("/dev/fd")
+	countDescriptors := func() int {
+		descriptors, err := testutil.Descriptors()
+		require.NoError(t, err)
+		return len(descriptors)
+	}
+	files, descriptors := names(), countDescriptors()
 	for range 3 {
 		_, err := open(dir, options(pebbletest.Inject(vfs.Default, func(op errorfs.Op) error {
 			if op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, ".sst") {
@@ -247,7 +253,7 @@ func TestOpen_FailureLeaksNoFiles(t *testing.T) {
 			return nil
 		})))
 		require.ErrorIs(t, err, syscall.ENOSPC)
-		require.Equal(t, files, names(dir))
-		require.Len(t, names("/dev/fd"), len(descriptors))
+		require.Equal(t, files, names())
+		require.Equal(t, descriptors, countDescriptors())
 	}
 }

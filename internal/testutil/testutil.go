@@ -194,3 +194,19 @@ func inPebbleAllocator(pc uintptr) bool {
 	frame, _ := runtime.CallersFrames([]uintptr{pc}).Next()
 	return frame.Function == "github.com/cockroachdb/pebble/v2/internal/manual.New"
 }
+
+// DescriptorDir has an entry for each open file descriptor of the process.
+const DescriptorDir = "/dev/fd"
+
+// Descriptors returns the names in [DescriptorDir], including the descriptor that reads them.
+//
+// os.ReadDir fails there on macOS. It calls lstat on each entry, which returns EBADF for the
+// runtime's kqueue (go.dev/issue/80143).
+func Descriptors() ([]string, error) {
+	dir, err := os.Open(DescriptorDir)
+	if err != nil {
+		return nil, err
+	}
+	defer dir.Close()
+	return dir.Readdirnames(0)
+}

@@ -493,7 +493,7 @@ func (n *Node) Usage(_ Empty, u *ProcessUsage) error {
 			return fmt.Errorf("GET %s: status %d", path, response.Code)
 		}
 	}
-	descriptors, err := os.ReadDir("/dev/fd")
+	descriptors, err := testutil.Descriptors()
 	if err != nil {
 		return err
 	}

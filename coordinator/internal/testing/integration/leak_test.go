@@ -177,19 +177,25 @@ func withoutSockets(files []string) []string {
 	return slices.DeleteFunc(slices.Clone(files), func(name string) bool { return strings.HasPrefix(name, "socket:") })
 }
 
-// openFiles returns the sorted targets of the process's file descriptors.
+// openFiles returns the sorted targets of the process's file descriptors. On macOS, where the
+// entries are not symbolic links, it returns their kinds and numbers.
 func openFiles(t *testing.T) []string {
-	const dir = "/dev/fd"
-	entries, err := os.ReadDir(dir)
+	names, err := testutil.Descriptors()
 	require.NoError(t, err)
 	var open []string
-	for _, e := range entries {
-		target, err := os.Readlink(filepath.Join(dir, e.Name()))
-		switch {
-		case err == nil:
+	for _, name := range names {
+		path := filepath.Join(testutil.DescriptorDir, name)
+		if target, err := os.Readlink(path); err == nil {
 			open = append(open, target)
-		case !errors.Is(err, fs.ErrNotExist): // ErrNotExist is ReadDir's own descriptor
-			open = append(open, e.Name()) // not a symlink on this platform
+			continue
+		}
+		info, err := os.Stat(path)
+		switch {
+		case err != nil: // the descriptor that read the names, or a kqueue on macOS
+		case info.Mode().Type() == fs.ModeSocket:
+			open = append(open, "socket:"+name)
+		default:
+			open = append(open, "file:"+name)
 		}
 	}
 	slices.Sort(open)
