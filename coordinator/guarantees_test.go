@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -104,6 +105,7 @@ func TestGuarantee_MonotonicTokens(t *testing.T) {
 		c.Node(3).Kill()
 		for range 10 {
 			requireIncrease("deleting the key's record")
+			synctest.Wait() // for the snapshots that truncate the log, which the writes could outrun
 		}
 		c.Node(3).Restart()
 		require.NoError(t, c.WaitAvailable(ctx))

@@ -151,6 +151,7 @@ func TestOptions(t *testing.T) {
 			lease, err := c.Node(1).Coordinator().Acquire(ctx, "key")
 			require.NoError(t, err)
 			require.NoError(t, lease.Release(ctx))
+			synctest.Wait() // for the snapshots that truncate the log, which the writes could outrun
 		}
 		require.NotZero(t, c.Stats().SnapshotsCreated)
 		c.Node(3).Restart()

@@ -282,6 +282,7 @@ func TestMetrics_EveryMemberCountsEachGrantOnce(t *testing.T) {
 				require.NoError(t, err)
 				require.NoError(t, lease.Release(ctx))
 				grants++
+				synctest.Wait() // for the snapshots that truncate the log, which the writes could outrun
 			}
 			time.Sleep(time.Minute)
 			for _, node := range nodes {

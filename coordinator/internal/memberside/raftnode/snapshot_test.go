@@ -134,14 +134,25 @@ func (c *slowCluster) fill(group statemachine.GroupID, bytes int) {
 	}
 }
 
+// writeToTruncate commits entriesToTruncate entries. After each, it waits for the snapshot that the
+// entry may have started. Otherwise, if syncs are slow:
+//
+//  1. An early entry starts a snapshot, which removes only entries from before the call.
+//  2. The other entries commit while that snapshot is being saved, so they cannot start another.
+//  3. The log stays long, because only a further entry would repeat the request.
+func (c *slowCluster) writeToTruncate(group statemachine.GroupID) {
+	for range entriesToTruncate {
+		c.leader.send(group)
+		synctest.Wait()
+	}
+}
+
 // needSnapshot restarts the slow node after each group has grown by bytes and truncated its log.
 func (c *slowCluster) needSnapshot(bytes, bytesPerSecond int) {
 	c.slow.stop()
 	for group := range c.eachGroup {
 		c.fill(group, bytes)
-		for range entriesToTruncate {
-			c.leader.send(group)
-		}
+		c.writeToTruncate(group)
 	}
 	c.restartSlow(bytesPerSecond)
 }
@@ -316,9 +327,7 @@ func TestSnapshot_Retention(t *testing.T) {
 		require.Greater(t, time.Since(start), catchUpIdleElections*election)
 
 		first := c.firstIndex()
-		for range entriesToTruncate {
-			c.leader.send(1)
-		}
+		c.writeToTruncate(1)
 		time.Sleep(election)
 		require.Equal(t, first, c.firstIndex())
 	})
@@ -328,9 +337,7 @@ func TestSnapshot_Retention(t *testing.T) {
 		c.slow.stop()
 		acknowledged := uint64(c.leader.node.Stats(1).AppliedIndex)
 		time.Sleep(catchUpIdleElections * election)
-		for range entriesToTruncate {
-			c.leader.send(1)
-		}
+		c.writeToTruncate(1)
 		time.Sleep(election)
 		require.Greater(t, c.firstIndex(), acknowledged+1)
 	})

@@ -3,6 +3,7 @@ package harness
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -93,23 +94,17 @@ func (n *Node) WaitQueueLen(t testing.TB, key string, want int) {
 }
 
 // CompactLogs writes enough entries to compact every group's Raft log. The
-// cluster must use locktest.WithSnapshotEntries(SnapshotEntries).
+// cluster must run in a bubble, and use locktest.WithSnapshotEntries(SnapshotEntries).
 func (n *Node) CompactLogs(t testing.TB) {
 	t.Helper()
 	c := n.cluster
-	Parallel(Groups, func(i int) {
-		key := c.KeyIn(i+1, "churn")
+	for group := 1; group <= Groups; group++ {
+		key := c.KeyIn(group, "churn")
 		for range 2 * SnapshotEntries {
-			lease, err := n.Coordinator().Acquire(Context(t), key)
-			if err == nil {
-				err = lease.Release(Context(t))
-			}
-			if err != nil {
-				t.Errorf("churn in group %d: %v", i+1, err)
-				return
-			}
+			Release(t, n.Acquire(t, key))
+			synctest.Wait() // for the snapshots that truncate the log, which the writes could outrun
 		}
-	})
+	}
 	require.NoError(t, c.WaitAvailable(Context(t)))
 }
 
