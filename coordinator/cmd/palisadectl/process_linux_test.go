@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -235,6 +236,9 @@ func awaitStopped(t *testing.T, pid int) {
 func (p *runProcess) startInTerminal() {
 	t := p.t
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+	if errors.Is(err, os.ErrNotExist) { // as in a sandbox with a minimal /dev
+		t.Skip("no pseudoterminals:", err)
+	}
 	require.NoError(t, err)
 	t.Cleanup(func() { master.Close() })
 	require.NoError(t, unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, 0))
