@@ -21,6 +21,9 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
+// startTimeout ends a demo whose cluster does not start.
+const startTimeout = 30 * time.Second
+
 func main() {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
@@ -52,7 +55,7 @@ func main() {
 
 	client, err := coordinator.Connect(ctx, coordinator.ClientConfig{Cluster: "example", Seeds: addrs, TLS: transport.Insecure})
 	check(err)
-	starting, stopWaiting := context.WithTimeout(ctx, 30*time.Second)
+	starting, stopWaiting := context.WithTimeout(ctx, startTimeout)
 	defer stopWaiting()
 	check(nodes[0].WaitAvailable(starting))
 	lease, err := client.Acquire(ctx, "report")

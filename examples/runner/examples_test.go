@@ -28,15 +28,16 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// run runs the example in dir and returns its standard output.
+// run runs the example in dir and returns its standard output. The example must log nothing.
 func run(t *testing.T, dir string) string {
 	t.Helper()
-	var out strings.Builder
+	var out, logs strings.Builder
 	cmd := exec.CommandContext(t.Context(), "go", "run", "-race="+strconv.FormatBool(testutil.Race), dir)
 	cmd.Env = append(os.Environ(), "GOTMPDIR="+buildDir)
 	cmd.Stdout = io.MultiWriter(&out, t.Output())
-	cmd.Stderr = t.Output()
+	cmd.Stderr = io.MultiWriter(&logs, t.Output())
 	require.NoError(t, cmd.Run())
+	require.NotRegexp(t, ` (INFO|WARN|ERROR) `, logs.String())
 	return out.String()
 }
 

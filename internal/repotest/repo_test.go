@@ -95,6 +95,15 @@ func TestPackages_AreShallowAndUniquelyNamed(t *testing.T) {
 	}
 }
 
+// A member that cannot use its disk keeps running, and only its log gives the cause.
+func TestExamples_KeepTheirLogs(t *testing.T) {
+	for name, source := range readAll(t, ".go") {
+		if strings.HasPrefix(name, "examples/") && !strings.HasSuffix(name, "_test.go") {
+			assert.False(t, strings.Contains(source, "DiscardHandler"), "%s discards errors; raise the log level instead", name)
+		}
+	}
+}
+
 func TestDocs_LinksResolve(t *testing.T) {
 	docs := readAll(t, ".md")
 	punctuation := regexp.MustCompile(`[^\w -]`)

@@ -196,7 +196,7 @@ func TestSlowClients_ResponseWithoutDeadlinesIsAborted(t *testing.T) {
 	})
 }
 
-// The router has recovered from the guard's panic. What it writes now would follow a gap in the body.
+// The router has recovered from the guard's panic. Its write would follow a gap in the body.
 func TestSlowClients_TruncatedResponseRefusesLateWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lateErr := make(chan error, 1)

@@ -167,8 +167,8 @@ func sameOrigin(req *http.Request) error {
 //  3. The caller sees status 200, although nothing was written.
 //
 // A handler may answer a write with 302 or 303, to show its result. The token header tells that
-// response from one that was sent before the guard. A 301 is rejected even with the header, because a guard around a
-// whole router also adds it to the router's own redirects.
+// response from one that was sent before the guard. A 301 is rejected even with the header,
+// because a guard around a whole router also adds it to the router's own redirects.
 func keepsWrite(req *http.Request) error {
 	for req != nil && req.Response != nil && req.Response.Request != nil {
 		redirect := req.Response
