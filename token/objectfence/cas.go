@@ -13,8 +13,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// maxAttempts limits the attempts at a conditional write while the object does not change. The
-// pauses between them add up to about 2 seconds, and at most 4.3.
+// maxAttempts limits the attempts at a conditional write that fail without the progress of another
+// writer. The pauses between them add up to about 2 seconds, and to 4.3 seconds at most.
 const maxAttempts = 24
 
 // state is a pointer with its ETag, which is Absent if the pointer does not
@@ -136,37 +136,37 @@ func (g *Guard) swap(ctx context.Context, cur state, next pointer, id string) (d
 	if err != nil {
 		return false, err
 	}
-	var lost error // the first ambiguous error
+	var firstErr error
 	for try := 0; ; try++ {
 		_, err := g.store.PutIf(ctx, PointerName(cur.Resource), body, cur.etag)
 		if err == nil {
 			return true, nil
 		}
-		if isRejection(err) && lost == nil {
+		if isRejection(err) && firstErr == nil {
 			return false, fmt.Errorf("swap pointer of %.64q: %w", cur.Resource, err)
 		}
-		lost = cmp.Or(lost, err)
+		firstErr = cmp.Or(firstErr, err)
 		latest, readErr := g.read(ctx, cur.Resource)
 		switch {
 		case readErr != nil:
-			return false, unknownOutcome(cur.Resource, lost, readErr)
+			return false, unknownOutcome(cur.Resource, firstErr, readErr)
 		case latest.hasSwap(id):
 			return true, nil
 		case !latest.hasSwapsSince(cur.lastSwap()):
-			return false, unknownOutcome(cur.Resource, lost, errors.New("too many later swaps"))
+			return false, unknownOutcome(cur.Resource, firstErr, errors.New("too many later swaps"))
 		case latest.lastSwap() != cur.lastSwap():
 			return false, nil // an ordinary conflict
 		case try+1 == maxAttempts:
-			return false, unknownOutcome(cur.Resource, lost, exhausted(err))
+			return false, unknownOutcome(cur.Resource, firstErr, exhausted(err))
 		}
 		if err := backoff(ctx, try); err != nil {
-			return false, unknownOutcome(cur.Resource, lost, err)
+			return false, unknownOutcome(cur.Resource, firstErr, err)
 		}
 	}
 }
 
-// exhausted returns the error for a write that has failed maxAttempts times, although no other
-// writer has changed the object. last is the error of the last attempt.
+// exhausted returns the error for a write that has failed maxAttempts times. last is the error of
+// the last attempt.
 func exhausted(last error) error {
 	if !errors.Is(last, ErrPreconditionFailed) {
 		return fmt.Errorf("tried %d times: %w", maxAttempts, last)
@@ -181,8 +181,8 @@ func isRejection(err error) bool {
 	return errors.Is(err, ErrRejected) || errors.Is(err, ErrTooLarge) || errors.Is(err, token.ErrInvalid)
 }
 
-func unknownOutcome(resource string, lost, reason error) error {
-	return fmt.Errorf("%w: swap pointer of %.64q: %w (then: %w)", token.ErrUnknownOutcome, resource, lost, reason)
+func unknownOutcome(resource string, putErr, reason error) error {
+	return fmt.Errorf("%w: swap pointer of %.64q: %w (then: %w)", token.ErrUnknownOutcome, resource, putErr, reason)
 }
 
 const (

@@ -245,7 +245,7 @@ var errSuperseded = errors.New("pointer superseded")
 // first write. Do calls it again after each conflict until ctx is done, so it
 // must have no side effects. It deadlocks if it writes to the same resource
 // through g. Each attempt costs three reads and two writes. If the store fails the
-// swap, as an overloaded one does, Do sends that up to 24 times, with pauses of about
+// swap, as an overloaded one does, Do tries the swap up to 24 times, with pauses of about
 // 2 seconds in total.
 //
 // Do returns a [*token.StaleError] for a stale token and [token.ErrInvalid] for

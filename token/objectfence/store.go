@@ -111,8 +111,8 @@ var (
 var (
 	// ErrNoConditionalWrites reports that a store cannot be used for fencing. [Check]
 	// returns it if the store ignores preconditions. Check and every write return it
-	// if the store keeps failing a precondition that holds, which a conflict (409) that
-	// lasts for seconds can also cause.
+	// if the store keeps failing a precondition that holds. A conflict (409) that lasts
+	// for seconds looks the same, so a write's error also wraps [token.ErrUnknownOutcome].
 	ErrNoConditionalWrites = errors.New("objectfence: store does not support conditional writes")
 	// ErrUploadDeleted is returned by [Guard.Put] if [Guard.DeleteUnreferenced]
 	// deleted its upload as abandoned. The resource is unchanged.
@@ -140,17 +140,32 @@ func Check(ctx context.Context, store Store) error {
 	if store == nil {
 		return fmt.Errorf("%w: store is nil", token.ErrInvalid)
 	}
-	var conflicts conflictCounter
+	// Ceph 16 fails every If-Match with a quoted ETag. If Check took each failure for a concurrent
+	// check, it would retry forever. A limit on all conflicts would instead fail Check when many
+	// processes start together. But their checks change the object, so only conflicts on the same
+	// content count. One of those is not enough, because S3 also reports a conflict with a write
+	// that is still in progress, and may fail.
+	var content []byte
+	conflicts := 0 // on content
 	failures := 0
 	for try := 0; ; try++ {
-		err := check(ctx, store, &conflicts)
-		if errors.Is(err, errWriteFailed) {
+		current, err := readOrCreateCheckObject(ctx, store)
+		if err == nil {
+			err = checkPreconditions(ctx, store, current.ETag)
+		}
+		switch {
+		case errors.Is(err, errWriteFailed):
 			failures++
-			if failures == maxAttempts {
-				return exhausted(err)
-			}
-		} else if !errors.Is(err, errConcurrentCheck) {
+		case !errors.Is(err, ErrPreconditionFailed):
 			return err
+		case bytes.Equal(current.Body, content):
+			conflicts++
+		default:
+			content = current.Body
+			conflicts = 1
+		}
+		if failures == maxAttempts || conflicts == maxAttempts {
+			return exhausted(err)
 		}
 		if pauseErr := backoff(ctx, try); pauseErr != nil {
 			return fmt.Errorf("%w (then: %w)", err, pauseErr)
@@ -158,67 +173,44 @@ func Check(ctx context.Context, store Store) error {
 	}
 }
 
-// These errors make Check start over.
-var (
-	errConcurrentCheck = errors.New("check: precondition failed, perhaps because of a concurrent check")
-	errWriteFailed     = errors.New("write failed") // and may have taken effect
-)
+// errWriteFailed marks an error of PutIf after which a retry may succeed.
+var errWriteFailed = errors.New("write failed")
 
-// conflictCounter tells concurrent checks from a store that rejects valid writes.
-//
-// Ceph 16 fails every If-Match with a quoted ETag. If Check took each failure for a concurrent
-// check, it would retry forever. A limit on all conflicts would instead fail Check when many
-// processes start together. But their checks change the object, so only conflicts on the same
-// content count. One of those is not enough, because S3 also reports a conflict with a write that
-// is still in progress, and may fail.
-type conflictCounter struct {
-	content []byte
-	count   int
-}
-
-// add records that a write failed its precondition with err, after Check had read content. It
-// returns errConcurrentCheck, or ErrNoConditionalWrites if Check should give up.
-func (c *conflictCounter) add(content []byte, err error) error {
-	if !bytes.Equal(content, c.content) {
-		*c = conflictCounter{content: content}
-	}
-	c.count++
-	if c.count == maxAttempts {
-		return exhausted(err)
-	}
-	return errConcurrentCheck
-}
-
-// check makes one attempt of Check.
-func check(ctx context.Context, store Store, conflicts *conflictCounter) error {
-	put := func(name Name, match ETag) error {
-		id, err := newID() // a unique body yields a new ETag
-		if err != nil {
-			return err
-		}
-		_, err = store.PutIf(ctx, name, []byte(id+"\n"), match)
-		if err != nil && !isRejection(err) && !errors.Is(err, ErrPreconditionFailed) {
-			return fmt.Errorf("%w: %w", errWriteFailed, err)
-		}
+// putUnique writes a random body, which yields a new ETag.
+func putUnique(ctx context.Context, store Store, name Name, match ETag) error {
+	id, err := newID()
+	if err != nil {
 		return err
 	}
+	_, err = store.PutIf(ctx, name, []byte(id+"\n"), match)
+	if err != nil && !isRejection(err) && !errors.Is(err, ErrPreconditionFailed) {
+		return fmt.Errorf("%w: %w", errWriteFailed, err)
+	}
+	return err
+}
+
+// readOrCreateCheckObject returns the object CheckName. It returns ErrPreconditionFailed if a
+// concurrent check has just created that.
+func readOrCreateCheckObject(ctx context.Context, store Store) (Object, error) {
 	// Read first, because some servers create a mistyped bucket on the first write.
-	first, err := store.Get(ctx, CheckName)
+	object, err := store.Get(ctx, CheckName)
 	if errors.Is(err, ErrNotFound) {
-		err = put(CheckName, Absent)
-		switch {
-		case errors.Is(err, ErrPreconditionFailed):
-			return conflicts.add(nil, err)
-		case err != nil:
-			return fmt.Errorf("check: create: %w", err)
+		if err := putUnique(ctx, store, CheckName, Absent); err != nil {
+			return Object{}, fmt.Errorf("check: create: %w", err)
 		}
-		first, err = store.Get(ctx, CheckName)
+		object, err = store.Get(ctx, CheckName)
 	}
 	if err != nil {
-		return fmt.Errorf("check: %w", err)
+		return Object{}, fmt.Errorf("check: %w", err)
 	}
+	return object, nil
+}
+
+// checkPreconditions makes four writes that must fail, and one that must succeed. etag is that of
+// the object CheckName. It returns ErrPreconditionFailed if a concurrent check has replaced that.
+func checkPreconditions(ctx context.Context, store Store, etag ETag) error {
 	mustFail := func(desc string, name Name, match ETag) error {
-		err := put(name, match)
+		err := putUnique(ctx, store, name, match)
 		switch {
 		case err == nil:
 			return fmt.Errorf("%w: %s succeeded", ErrNoConditionalWrites, desc)
@@ -238,18 +230,14 @@ func check(ctx context.Context, store Store, conflicts *conflictCounter) error {
 		return err
 	}
 	missing := CheckName + Name("."+id)
-	if err := mustFail("replace of a missing object", missing, first.ETag); err != nil {
+	if err := mustFail("replace of a missing object", missing, etag); err != nil {
 		if errors.Is(err, ErrNoConditionalWrites) {
 			err = errors.Join(err, store.Remove(ctx, missing))
 		}
 		return err
 	}
-	err = put(CheckName, first.ETag)
-	switch {
-	case errors.Is(err, ErrPreconditionFailed):
-		return conflicts.add(first.Body, err)
-	case err != nil:
+	if err := putUnique(ctx, store, CheckName, etag); err != nil {
 		return fmt.Errorf("check: replace: %w", err)
 	}
-	return mustFail("replace with outdated ETag", CheckName, first.ETag)
+	return mustFail("replace with outdated ETag", CheckName, etag)
 }
