@@ -50,9 +50,9 @@
 // # Handlers
 //
 // The context of a write is canceled after [Config.HandlerTimeout], but not when
-// the client disconnects or a newer token arrives, since the write could be half
-// done. The resource stays locked until the handler returns. Panics propagate to
-// the server.
+// the client disconnects, an outer middleware's deadline passes or a newer token
+// arrives, since the write could be half done. The resource stays locked until the
+// handler returns. Panics propagate to the server.
 //
 // A timeout that abandons its handler, such as [net/http.TimeoutHandler], must be outside the
 // guard. Inside, it would return while the handler still runs, and that handler could write after
@@ -62,8 +62,8 @@
 // If the client does not read the response, writes to it fail after
 // [Config.ResponseTimeout]. That needs a ResponseWriter that supports deadlines; see
 // [net/http.ResponseController]. It applies only to the ResponseWriter that the guard passes on,
-// and only until the handler returns. The guard sends no status for the handler, so a router can
-// still send an error after that.
+// and only until the handler returns. If the handler sends no status, neither does the guard, so a
+// router can still send the handler's error.
 //
 // # Limitations
 //

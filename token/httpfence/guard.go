@@ -196,7 +196,7 @@ func New(store Store, cfg Config) (*Guard, error) {
 // that modify the same resources must be wrapped by the same Guard.
 //
 // The resource is unlocked when next returns, so next must have finished its writes by then. Put
-// [http.TimeoutHandler] around the result of Wrap, and never around next.
+// [http.TimeoutHandler] around both the guard and the router, and never around next.
 func (g *Guard) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r = protectHeaders(r)

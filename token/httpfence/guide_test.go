@@ -1,6 +1,7 @@
 package httpfence_test
 
 import (
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -66,6 +67,7 @@ func TestPruneFences_OldLeaderCreatesResources(t *testing.T) {
 type ginContext struct {
 	Writer  http.ResponseWriter
 	Request *http.Request
+	Errors  []error
 	pending func(*ginContext) // nil once it has run, or after Abort
 }
 
@@ -92,15 +94,30 @@ func TestWrap_InsideGin(t *testing.T) {
 		if !passed {
 			c.Abort() // otherwise Gin runs the handler after a 412
 		}
+		if len(c.Errors) > 0 {
+			c.Writer.Header().Del(httpfence.TokenHeader) // the write failed
+		}
 	}
 	var handler echoHandler
 	s.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c := &ginContext{w, r, func(c *ginContext) { handler.ServeHTTP(c.Writer, c.Request) }}
+		c := &ginContext{Writer: w, Request: r, pending: func(c *ginContext) {
+			if c.Request.Method == http.MethodDelete {
+				c.Errors = append(c.Errors, errors.ErrUnsupported)
+				return
+			}
+			handler.ServeHTTP(c.Writer, c.Request)
+		}}
 		fenced(c)
 		c.Next() // Gin continues after a middleware has returned
+		if len(c.Errors) > 0 {
+			http.Redirect(w, r, "/error", http.StatusSeeOther)
+		}
 	})
 
 	require.Equal(t, "run 1: POST /documents/7 text", s.do(call{token: 5, body: "text"}).body)
 	s.do(call{token: 4}).requireProblem(t, http.StatusPreconditionFailed, "stale-token")
 	require.EqualValues(t, 1, handler.runs.Load())
+	failed := s.do(call{method: http.MethodDelete, token: 5})
+	require.Equal(t, http.StatusSeeOther, failed.status)
+	require.Empty(t, failed.header.Get(httpfence.TokenHeader), "a Transport would follow the redirect")
 }

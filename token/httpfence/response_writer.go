@@ -26,7 +26,7 @@ func (w *streamWriter) Header() http.Header { return w.dst.Header() }
 // WriteHeader implements http.ResponseWriter.
 func (w *streamWriter) WriteHeader(status int) {
 	w.setToken()
-	if w.dst.closed && showsResult(status) {
+	if w.dst.closed && isResultRedirect(status) {
 		// The router's error handler redirects. With the token, a Transport would take that for the
 		// handler's success.
 		w.Header().Del(TokenHeader)

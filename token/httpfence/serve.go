@@ -219,18 +219,19 @@ func (x *exchange) run(ctx context.Context, r *http.Request, t token.Token, body
 	if len(body) > 0 {
 		r.Body = io.NopCloser(bytes.NewReader(body))
 	}
-	dst := &streamWriter{dst: x.client, token: t}
-	dst.setToken() // for a handler that uses its router's ResponseWriter instead of dst, as in Gin
+	stream := &streamWriter{dst: x.client, token: t}
+	stream.setToken() // for a handler that uses its router's ResponseWriter instead, as in Gin
 	returned := false
 	defer func() {
 		if !returned {
-			// A middleware may answer the panic with a redirect; see streamWriter.WriteHeader.
-			dst.Header().Del(TokenHeader)
+			// A recovery middleware may redirect to an error page. With the token header, a
+			// Transport would follow that and report success.
+			stream.Header().Del(TokenHeader)
 		}
 	}()
-	x.next.ServeHTTP(dst, r)
+	x.next.ServeHTTP(stream, r)
 	returned = true
-	dst.setToken() // for a handler that has written nothing
+	stream.setToken() // for a handler that has written nothing
 }
 
 // reject returns the problem for an error of Guard.accept. It hides the details of a failure from

@@ -91,7 +91,7 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	// A Base that wraps an http.Client, as retrying ones do, follows redirects itself.
-	if err := keepsWrite(resp.Request); err != nil {
+	if err := checkRedirects(resp.Request); err != nil {
 		_ = resp.Body.Close()
 		end()
 		return nil, err
@@ -115,7 +115,7 @@ func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
 	if err := sameOrigin(req); err != nil {
 		return nil, err
 	}
-	if err := keepsWrite(req); err != nil {
+	if err := checkRedirects(req); err != nil {
 		return nil, err
 	}
 	if len(req.Header.Values(TokenHeader)) > 0 {
@@ -158,8 +158,8 @@ func sameOrigin(req *http.Request) error {
 	return nil
 }
 
-// keepsWrite rejects req if a redirect that led to it has turned a write into a read before a
-// handler ran. Without this rule:
+// checkRedirects rejects req if a redirect that led to it has turned a write into a read,
+// unless the handler itself sent that redirect. Without this rule:
 //
 //  1. A client sends a PUT. A router redirects it to a cleaner path, or a middleware to a login
 //     page.
@@ -169,13 +169,13 @@ func sameOrigin(req *http.Request) error {
 // A handler may answer a write with 302 or 303, to show its result. The token header tells that
 // response from one that was sent before the guard. A 301 is rejected even with the header,
 // because a guard around a whole router also adds it to the router's own redirects.
-func keepsWrite(req *http.Request) error {
+func checkRedirects(req *http.Request) error {
 	for req != nil && req.Response != nil && req.Response.Request != nil {
 		redirect := req.Response
 		becameRead := isWrite(redirect.Request) && !isWrite(req)
 		_, err := tokenOf(redirect.Header)
 		passedGuard := err == nil
-		fromHandler := passedGuard && showsResult(redirect.StatusCode)
+		fromHandler := passedGuard && isResultRedirect(redirect.StatusCode)
 		if becameRead && !fromHandler {
 			return fmt.Errorf("%w: status %d redirects a %s to %s as a %s, so the write may be lost; check the URL and the credentials",
 				token.ErrInvalid, redirect.StatusCode, redirect.Request.Method, req.URL.Redacted(), req.Method)
@@ -185,9 +185,9 @@ func keepsWrite(req *http.Request) error {
 	return nil
 }
 
-// showsResult reports whether status is a redirect with which a handler may answer a write that it
-// has applied.
-func showsResult(status int) bool {
+// isResultRedirect reports whether status is a redirect with which a handler may answer a write
+// that it has applied.
+func isResultRedirect(status int) bool {
 	return status == http.StatusFound || status == http.StatusSeeOther
 }
 
