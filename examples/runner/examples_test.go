@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// run runs the example in dir and returns its standard output. The example must log nothing.
+// run runs the example in dir and returns its standard output. A normal run must be quiet.
 func run(t *testing.T, dir string) string {
 	t.Helper()
 	var out, logs strings.Builder
