@@ -1,6 +1,7 @@
 package token
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"slices"
 	"strings"
@@ -29,12 +30,8 @@ func WithIdempotencyKey(lease Lease, key IdempotencyKey) Lease {
 	if lease == nil {
 		return nil
 	}
-	if w, ok := lease.(Write); ok {
-		w.Resource = strings.Clone(w.Resource)
-		lease = w
-	}
 	key = IdempotencyKey(strings.Clone(string(key)))
-	return idempotentLease{Lease: lease, key: key}
+	return idempotentLease{Lease: retained(lease), key: key}
 }
 
 type idempotentLease struct {
@@ -55,6 +52,50 @@ func (l idempotentLease) withKey(list func() ([]Write, error)) ([]Write, error) 
 		writes[i].IdempotencyKey = l.key
 	}
 	return writes, err
+}
+
+// WithFingerprint returns a Lease whose writes are those of lease, with the hash of request as
+// their [Fingerprint]. A guard stores it with the receipt, and returns [ErrIdempotencyKeyReused]
+// for a later write with the same idempotency key and another fingerprint. If either write has no
+// fingerprint, the later one counts as a retry.
+//
+// The request may have any length. It must hold what decides the effect of the write, such as the
+// amount of a transfer, and nothing that differs between attempts, such as the time.
+//
+// The lease also needs an idempotency key, which [WithIdempotencyKey] may add before or after this
+// call. A guard returns [ErrInvalid] if there is none, or if it cannot store fingerprints.
+func WithFingerprint(lease Lease, request []byte) Lease {
+	if lease == nil {
+		return nil
+	}
+	return fingerprintedLease{Lease: retained(lease), fingerprint: sha256.Sum256(request)}
+}
+
+type fingerprintedLease struct {
+	Lease
+	fingerprint Fingerprint
+}
+
+func (l fingerprintedLease) Writes() ([]Write, error) { return l.withFingerprint(l.Lease.Writes) }
+func (l fingerprintedLease) Reads() ([]Write, error)  { return l.withFingerprint(l.Lease.Reads) }
+
+func (l fingerprintedLease) withFingerprint(list func() ([]Write, error)) ([]Write, error) {
+	writes, err := list()
+	writes = slices.Clone(writes)
+	for i := range writes {
+		writes[i].Fingerprint = l.fingerprint
+	}
+	return writes, err
+}
+
+// retained returns lease in a form that is safe to keep. Some HTTP frameworks reuse the memory of a
+// request's strings, so the resource of a Write is copied.
+func retained(lease Lease) Lease {
+	if w, ok := lease.(Write); ok {
+		w.Resource = strings.Clone(w.Resource)
+		return w
+	}
+	return lease
 }
 
 // WritesOf returns the writes of lease. It is a building block for guards. The error wraps

@@ -1,6 +1,7 @@
 package token_test
 
 import (
+	"crypto/sha256"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -23,6 +24,8 @@ func TestLease_Invalid(t *testing.T) {
 		"not sorted":               leaseSet{held("b", 1), held("a", 1)},
 		"repeated key":             leaseSet{held("a", 1), held("a", 1)},
 		"nil with idempotency key": token.WithIdempotencyKey(nil, "op"),
+		"nil with fingerprint":     token.WithFingerprint(nil, []byte("request")),
+		"fingerprint without key":  token.WithFingerprint(held("a", 1), []byte("request")),
 		"empty idempotency key":    token.WithIdempotencyKey(held("a", 1), ""),
 	} {
 		_, err := token.WritesOf(lease)
@@ -41,6 +44,25 @@ func TestWithIdempotencyKey_AppliesToEachWrite(t *testing.T) {
 		{Resource: "b", Token: 2, IdempotencyKey: "op"},
 	}, writes)
 	require.Empty(t, set[0].IdempotencyKey, "the original lease is unchanged")
+}
+
+func TestWithFingerprint_AppliesToEachWriteInEitherOrder(t *testing.T) {
+	set := leaseSet{held("a", 1), held("b", 2)}
+	for _, request := range [][]byte{nil, []byte("amount=5")} {
+		want := []token.Write{
+			{Resource: "a", Token: 1, IdempotencyKey: "op", Fingerprint: sha256.Sum256(request)},
+			{Resource: "b", Token: 2, IdempotencyKey: "op", Fingerprint: sha256.Sum256(request)},
+		}
+		for _, lease := range []token.Lease{
+			token.WithFingerprint(token.WithIdempotencyKey(set, "op"), request),
+			token.WithIdempotencyKey(token.WithFingerprint(set, request), "op"),
+		} {
+			writes, err := token.WritesOf(lease)
+			require.NoError(t, err)
+			require.Equal(t, want, writes)
+		}
+	}
+	require.Zero(t, set[0].Fingerprint, "the original lease is unchanged")
 }
 
 func TestGuard_RefusesIdempotencyKey(t *testing.T) {

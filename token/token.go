@@ -55,6 +55,10 @@ var (
 	// Retrying with the same idempotency key is safe. Without a key, inspect the
 	// resource before retrying.
 	ErrUnknownOutcome = errors.New("token: outcome unknown")
+	// ErrIdempotencyKeyReused reports that an idempotency key already belongs to another operation:
+	// one with other exclusive lock keys, or with another [Fingerprint]. The write was not applied,
+	// and a retry fails in the same way.
+	ErrIdempotencyKeyReused = errors.New("token: idempotency key reused")
 	// ErrExhausted reports that a counter would overflow.
 	ErrExhausted = errors.New("token: exhausted")
 )

@@ -1,6 +1,7 @@
 package token
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"strings"
 	"unicode/utf8"
@@ -16,8 +17,17 @@ const (
 // IdempotencyKey identifies one operation on a resource across retries and lock
 // holders. Derive it from the work, as in "invoices-2026-11", so that the next
 // holder uses the same key. If two different operations share a key, the guard
-// does not apply the second.
+// does not apply the second. It returns [ErrIdempotencyKeyReused] if their exclusive
+// lock keys or their fingerprints differ, and otherwise takes the second for a retry.
 type IdempotencyKey string
+
+// Fingerprint is the SHA-256 hash of the request that a write carries out. It lets a guard tell a
+// retry from another request with the same idempotency key. The zero value means "no fingerprint".
+// See [WithFingerprint].
+type Fingerprint [sha256.Size]byte
+
+// IsZero reports whether f is the zero fingerprint.
+func (f Fingerprint) IsZero() bool { return f == Fingerprint{} }
 
 // Write is a bare token and the resource that it protects. It implements [Lease] for a caller that
 // has no lease, such as a server that has received a token, or the owner of a detached lock.
@@ -34,6 +44,8 @@ type Write struct {
 	// IdempotencyKey, if set, deduplicates retries. It is at most
 	// MaxIdempotencyKeyBytes bytes of UTF-8 without zero bytes.
 	IdempotencyKey IdempotencyKey
+	// Fingerprint, if set, identifies the request. It requires an IdempotencyKey.
+	Fingerprint Fingerprint
 }
 
 // Validate returns an error wrapping [ErrInvalid] if a field of w is invalid.
@@ -46,6 +58,9 @@ func (w Write) Validate() error {
 	}
 	if err := w.Token.check(); err != nil {
 		return fmt.Errorf("%w (for resource %s)", err, clip(w.Resource))
+	}
+	if w.IdempotencyKey == "" && !w.Fingerprint.IsZero() {
+		return fmt.Errorf("%w: a fingerprint needs an idempotency key: add one with token.WithIdempotencyKey", ErrInvalid)
 	}
 	return checkName("idempotency key", string(w.IdempotencyKey), MaxIdempotencyKeyBytes)
 }
