@@ -1,3 +1,3 @@
 // Package guard holds what the guards under token share: a mutex for each resource, the validation
-// of arguments, and the errors of a context that is done.
+// of arguments, the backoff, and the errors of a write whose outcome is unknown.
 package guard
