@@ -59,9 +59,9 @@ type Options struct {
 	// omitted. Request IDs, and the reason in the record "lock revoked", are logged unchanged.
 	//
 	// NormalizeKey also applies to the records that the Coordinator writes to its own Logger, and
-	// to the election keys in package metrics. For that, put the result of New into Observers
-	// without wrapping it. If several observers have a NormalizeKey, the Coordinator uses the
-	// first.
+	// package metrics publishes its results as the labels of elections. For that, put the result of
+	// New into Observers without wrapping it. If several observers have a NormalizeKey, the
+	// Coordinator uses the first.
 	//
 	// NormalizeKey must be safe for concurrent use.
 	NormalizeKey func(key string) string

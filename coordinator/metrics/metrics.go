@@ -7,10 +7,11 @@
 //
 // Package observe does this together with the logs, probes and dashboard.
 //
-// All metric names start with palisade_. Labels never contain request IDs or client names. The only
-// keys in them are those of up to 256 elections, after logs.Options.NormalizeKey. Otherwise the
-// number of series depends only on the number of groups and peers. A client omits the metrics of
-// membership, replicas, peers and the disk, and a member reports only the replicas that it hosts.
+// All metric names start with palisade_. Labels never contain request IDs or client names, and by
+// default no keys. If the program sets logs.Options.NormalizeKey, its results label up to 256
+// elections. Otherwise the number of series depends only on the number of groups and peers. A
+// client omits the metrics of membership, replicas, peers and the disk, and a member reports only
+// the replicas that it hosts.
 //
 // The [observability guide] lists the main metrics and links to alerting rules and a
 // Grafana dashboard.
@@ -318,7 +319,7 @@ var (
 	replicaLag     = desc("replica_lag_entries", "Committed entries that a voter lacks; absent while it keeps up.", "group", "member")
 	replicaStalled = desc("replica_stalled", "Whether a voter that does not keep up is stalled (1) or catching up (0).", "group", "member")
 
-	leading    = desc("election_leading", "Elections with this key that this process leads; 0 on a standby.", "key")
+	leading    = desc("election_leading", "Elections that this process leads; 0 on a standby. The key is empty unless NormalizeKey is set.", "key")
 	staleTerms = desc("election_stale_terms_total", "Terms that Election.Run ended because the leader's fencing token was stale.")
 
 	certExpiry   = desc("certificate_expiry_timestamp_seconds", "Earliest expiry in this process's certificate chain, in Unix time.")
@@ -437,19 +438,30 @@ const (
 func (s *statusCollector) electionsLed() map[string]float64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	process := bridge.AdminOf(s.node)
 	led := map[string]float64{}
-	for key, leads := range process.Elections().Leading() {
-		label := strings.ToValidUTF8(process.Redaction().Key(key), "\uFFFD") // as Prometheus requires
-		if len(s.electionLabels) < maxElectionLabels {
-			s.electionLabels[label] = true
-		}
-		if !s.electionLabels[label] {
-			label = otherElections
-		}
-		led[label] += boolToFloat(leads)
+	for key, leads := range bridge.AdminOf(s.node).Elections().Leading() {
+		led[s.keyLabelLocked(key)] += boolToFloat(leads)
 	}
 	return led
+}
+
+// keyLabelLocked returns the label for an election's key.
+//
+// A key can name a customer, and metrics are usually served without authentication. So the label is
+// empty, which Prometheus treats as absent, unless the program has chosen it with NormalizeKey.
+func (s *statusCollector) keyLabelLocked(key string) string {
+	redaction := bridge.AdminOf(s.node).Redaction()
+	if redaction == nil {
+		return ""
+	}
+	label := strings.ToValidUTF8(redaction.NormalizeKey(key), "\uFFFD") // as Prometheus requires
+	if len(s.electionLabels) < maxElectionLabels {
+		s.electionLabels[label] = true
+	}
+	if !s.electionLabels[label] {
+		return otherElections
+	}
+	return label
 }
 
 func collectMembership(info admin.Cluster, gauge func(*prometheus.Desc, float64, ...string)) {

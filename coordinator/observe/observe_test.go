@@ -286,6 +286,24 @@ func TestInstall_ShowsTerms(t *testing.T) {
 	})
 }
 
+func TestInstall_MetricsHaveNoKeysByDefault(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var h *observe.Handler
+		cluster := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
+			h = observe.Install(&cfg.Observers, observe.Options{})
+		}))
+		c := cluster.Node(1).Coordinator()
+		_, err := c.Acquire(t.Context(), "sync/carol@example.com") // the process is a standby for this key
+		require.NoError(t, err)
+		for _, key := range []string{"sync/alice@example.com", "sync/bob@example.com", "sync/carol@example.com"} {
+			go func() { _ = election.New(c, key).Run(t.Context(), "", leadUntilDone) }()
+		}
+		time.Sleep(time.Second)
+		require.NotContains(t, body(h, "/metrics"), "example.com")
+		require.Contains(t, body(h, "/metrics"), "palisade_election_leading{key=\"\"} 2\n")
+	})
+}
+
 func TestInstall_LimitsElectionLabels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, h, _ := newObservedMember(t)

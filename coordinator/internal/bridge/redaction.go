@@ -16,14 +16,6 @@ type Redaction struct {
 	ErrorText    func(error) string // returns the parts of the error that cannot contain a key
 }
 
-// Key returns what may be shown of key.
-func (r *Redaction) Key(key string) string {
-	if r == nil {
-		return key
-	}
-	return r.NormalizeKey(key)
-}
-
 // Record returns what may be shown of record. If that has the attribute "key", Record normalizes
 // the key and redacts the record's errors, which may quote any key. Other records stay unchanged.
 //
