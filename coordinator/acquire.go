@@ -235,9 +235,10 @@ func (c *Coordinator) acquireRequest(ctx context.Context, r *request) (s *leaseS
 	if err := c.closedErr(); err != nil {
 		return nil, r.error(OutcomeNotApplied, err)
 	}
-	// A TracePropagator is application code and may block, so it is called here, on the
-	// caller's goroutine.
+	// Observers are application code and may block, so they read ctx here, on the caller's
+	// goroutine.
 	r.trace = c.events.trace(ctx)
+	r.observed = c.events.copyValues(ctx)
 	r.values = ctx
 	r.began = c.now()
 

@@ -43,6 +43,20 @@ type TracePropagator interface {
 	Trace(ctx context.Context) string
 }
 
+// A ContextObserver is an Observer that needs values from the context of an acquire, such as its
+// span.
+//
+// Events do not carry that context, because they arrive after the call has returned. By then the
+// context may serve another request, as a *gin.Context does.
+type ContextObserver interface {
+	Observer
+
+	// CopyValues returns a context that derives from dst, and has the values of src that Observe
+	// needs. The result becomes RequestMeta.Values, and must not refer to src. CopyValues runs on
+	// the goroutine that acquires the lock, whose context is src.
+	CopyValues(dst, src context.Context) context.Context
+}
+
 // observerBacklog is the number of events buffered for each Observer.
 const observerBacklog = 16_384
 
@@ -60,8 +74,9 @@ type RequestMeta struct {
 	Token     token.Token // the first key's token, or 0 before it is granted
 	Access    Access      // of the first key
 	Election  bool        // the request is a campaign, so its lease is a term; see WithElection
-	// Context is the context of the acquire call. Use it only for its values. JSON omits it.
-	Context context.Context `json:"-"`
+	// Values has what each ContextObserver has copied from the context of the acquire call. It is
+	// never nil, and never done. JSON omits it.
+	Values context.Context `json:"-"`
 }
 
 // StateEvent reports a state transition of a request or its lease:

@@ -126,8 +126,8 @@ func TestObserver_LeaseLifecycle(t *testing.T) {
 		require.Equal(t, coordinator.ResultAcquired, active.Result)
 		require.NoError(t, active.Err)
 		meta := active.RequestMeta
-		require.Equal(t, "value", meta.Context.Value(contextKey{}))
-		meta.Context = nil
+		require.Nil(t, meta.Values.Value(contextKey{}), "no observer has copied the value")
+		meta.Values = nil
 		require.Equal(t, coordinator.RequestMeta{
 			Request: 1, Keys: []string{"key"}, RequestID: "id", TTL: harness.TTL, Group: c.Group("key"), Token: tok,
 		}, meta)

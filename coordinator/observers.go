@@ -30,6 +30,7 @@ const (
 type dispatcher struct {
 	observers   []*subscriber
 	propagators []TracePropagator
+	copiers     []ContextObserver
 	logs        *subscriber       // nil if logging is disabled
 	logger      *slog.Logger      // never nil and never blocks
 	redaction   *bridge.Redaction // nil if keys are not hidden
@@ -41,6 +42,9 @@ func newDispatcher(observers []Observer, logger *slog.Logger) *dispatcher {
 		d.observers = append(d.observers, newSubscriber(o, observerBacklog, eventBatchInterval))
 		if p, ok := o.(TracePropagator); ok {
 			d.propagators = append(d.propagators, p)
+		}
+		if c, ok := o.(ContextObserver); ok {
+			d.copiers = append(d.copiers, c)
 		}
 		if r, ok := o.(bridge.LoggerReceiver); ok {
 			r.SetLogger(logger)
@@ -88,6 +92,15 @@ func (d *dispatcher) trace(ctx context.Context) string {
 		}
 	}
 	return ""
+}
+
+// copyValues returns RequestMeta.Values for a call with this context.
+func (d *dispatcher) copyValues(ctx context.Context) context.Context {
+	values := context.Background()
+	for _, c := range d.copiers {
+		values = c.CopyValues(values, ctx)
+	}
+	return values
 }
 
 func (d *dispatcher) droppedLogRecords() uint64 {
@@ -300,7 +313,7 @@ func (c *Coordinator) newEventState(r *request) *eventState {
 		TTL:       c.leaseTTL(r),
 		Access:    r.access(r.keys[0]),
 		Election:  r.election,
-		Context:   r.values,
+		Values:    r.observed,
 	}
 	if r.view.router.Connected() {
 		meta.Group = int(r.view.groupOf(r.keys[0]).id)

@@ -218,6 +218,7 @@ type request struct {
 	validated bool
 	trace     string
 	values    context.Context // the caller's context, used only for its values
+	observed  context.Context // see RequestMeta.Values
 	began     clock.Instant
 	timer     *responseTimer // nil unless try is set
 	// returned is nil except for Do or a variant with an ID. It is closed when that call returns.

@@ -157,7 +157,7 @@ func TestStateEvent_JSONOmitsContext(t *testing.T) {
 		context.Context
 		Password string
 	}{t.Context(), "secret"}
-	encoded, err := json.Marshal(&coordinator.StateEvent{RequestMeta: coordinator.RequestMeta{Context: ctx}})
+	encoded, err := json.Marshal(&coordinator.StateEvent{RequestMeta: coordinator.RequestMeta{Values: ctx}})
 	require.NoError(t, err)
 	require.NotContains(t, string(encoded), ctx.Password)
 }

@@ -27,8 +27,8 @@ func TestMain(m *testing.M) { harness.Main(m) }
 
 var request = coordinator.RequestMeta{
 	Request: 7, Keys: []string{"order/4711", "stock/1"}, RequestID: "id", TTL: time.Minute, Group: 3, Token: token.Token(42),
-	Access:  coordinator.Access{Mode: coordinator.ModeSemaphore, Permits: 2, Capacity: 5},
-	Context: context.WithValue(context.Background(), secretKey{}, "secret"),
+	Access: coordinator.Access{Mode: coordinator.ModeSemaphore, Permits: 2, Capacity: 5},
+	Values: context.WithValue(context.Background(), secretKey{}, "secret"),
 }
 
 type secretKey struct{}

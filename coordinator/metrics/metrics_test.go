@@ -62,7 +62,7 @@ func valueOf(m *dto.Metric) float64 {
 }
 
 func TestMetrics_Observe(t *testing.T) {
-	request := coordinator.RequestMeta{Keys: []string{"key"}, TTL: time.Minute, Context: context.Background()}
+	request := coordinator.RequestMeta{Keys: []string{"key"}, TTL: time.Minute}
 	stateEvent := func(to coordinator.State, change func(*coordinator.StateEvent)) coordinator.Event {
 		e := &coordinator.StateEvent{RequestMeta: request, To: to, Duration: time.Second}
 		if change != nil {

@@ -10,9 +10,9 @@
 //	palisade.release       from a release until its confirmation
 //	palisade.late_release  from a loss until the holder releases the lease
 //
-// Each span is a child of the span in the acquire's context, if any. Spans are
-// created asynchronously after they end. A slow tracer loses spans but never
-// delays lock operations.
+// Each span is a child of the span in the acquire's context, if any. Spans are created
+// asynchronously after they end, so of that context the tracer sees only the span context and the
+// baggage. A slow tracer loses spans but never delays lock operations.
 //
 // # Links
 //
@@ -52,6 +52,7 @@ import (
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/baggage"
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/trace"
 
@@ -70,9 +71,16 @@ type Options struct {
 	NormalizeKey func(key string) string
 }
 
+// An Observer creates spans. An observer that wraps it must embed it, or the spans lose their
+// parents and links.
+type Observer interface {
+	coordinator.TracePropagator
+	coordinator.ContextObserver
+}
+
 // New returns an observer that creates spans using provider, which must not be nil. It is
 // stateless and may be shared by several nodes.
-func New(provider trace.TracerProvider, o Options) coordinator.TracePropagator {
+func New(provider trace.TracerProvider, o Options) Observer {
 	return &observer{tracer: provider.Tracer(scope), options: o}
 }
 
@@ -83,6 +91,13 @@ type observer struct {
 
 // Trace implements coordinator.TracePropagator.
 func (o *observer) Trace(ctx context.Context) string { return formatTraceparent(ctx) }
+
+// CopyValues implements coordinator.ContextObserver. Samplers and span processors may read the
+// baggage.
+func (o *observer) CopyValues(dst, src context.Context) context.Context {
+	dst = trace.ContextWithSpanContext(dst, trace.SpanContextFromContext(src))
+	return baggage.ContextWithBaggage(dst, baggage.FromContext(src))
+}
 
 // Observe implements coordinator.Observer.
 func (o *observer) Observe(e coordinator.Event) {
@@ -179,7 +194,7 @@ type spanDetails struct {
 
 // span records a span that has already ended.
 func (o *observer) span(name string, s *coordinator.RequestMeta, end time.Time, duration time.Duration, details spanDetails) {
-	_, span := o.tracer.Start(s.Context, name,
+	_, span := o.tracer.Start(s.Values, name,
 		trace.WithTimestamp(end.Add(-duration)), trace.WithLinks(details.links...), trace.WithAttributes(details.attributes...))
 	if span.IsRecording() {
 		span.SetAttributes(o.requestAttrs(s)...)

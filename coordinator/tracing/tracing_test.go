@@ -4,13 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/baggage"
 	"go.opentelemetry.io/otel/codes"
+	"go.opentelemetry.io/otel/propagation"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 	"go.opentelemetry.io/otel/trace"
@@ -45,8 +48,8 @@ func describe(s sdktrace.ReadOnlySpan) string {
 
 var request = coordinator.RequestMeta{
 	Request: 7, Keys: []string{"order/4711", "stock/1"}, RequestID: "id", TTL: time.Minute, Group: 3, Token: token.Token(42),
-	Access:  coordinator.Access{Mode: coordinator.ModeSemaphore, Permits: 2, Capacity: 5},
-	Context: context.Background(),
+	Access: coordinator.Access{Mode: coordinator.ModeSemaphore, Permits: 2, Capacity: 5},
+	Values: context.Background(),
 }
 
 func TestObserver_Spans(t *testing.T) {
@@ -113,7 +116,7 @@ func TestObserver_FailedAcquire(t *testing.T) {
 	} {
 		spans, _, o := newTracer(tracing.Options{})
 		o.Observe(&coordinator.StateEvent{
-			RequestMeta: coordinator.RequestMeta{Request: 7, Keys: []string{"key\xff"}, TTL: time.Minute, Group: 3, Context: context.Background()},
+			RequestMeta: coordinator.RequestMeta{Request: 7, Keys: []string{"key\xff"}, TTL: time.Minute, Group: 3, Values: context.Background()},
 			To:          coordinator.StateFailed, Result: result, Err: errors.New("cause\xff"),
 		})
 		want := fmt.Sprintf("palisade.acquire palisade.result=%s palisade.queued=false palisade.key=key\uFFFD palisade.request=7 palisade.group=3 palisade.ttl=60", result)
@@ -138,6 +141,60 @@ func TestNormalizeKey_HidesKeys(t *testing.T) {
 		require.Contains(t, describe(s), "palisade.key=order/{id}")
 		require.NotContains(t, describe(s), "4711")
 	}
+}
+
+// pooledContext imitates a *gin.Context, which serves another request after its handler returns.
+type pooledContext struct {
+	context.Context
+	request atomic.Pointer[context.Context]
+}
+
+func (c *pooledContext) Value(key any) any { return (*c.request.Load()).Value(key) }
+
+// otherPropagator stores a trace in a format of its own.
+type otherPropagator struct{}
+
+func (otherPropagator) Observe(coordinator.Event)    {}
+func (otherPropagator) Trace(context.Context) string { return "other" }
+
+// baggageRecorder is a span processor that records the baggage of each span's parent context.
+type baggageRecorder struct {
+	*tracetest.SpanRecorder
+}
+
+func (baggageRecorder) OnStart(parent context.Context, span sdktrace.ReadWriteSpan) {
+	span.SetAttributes(attribute.String("baggage", baggage.FromContext(parent).String()))
+}
+
+func TestObserver_CallerReusesContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		spans := baggageRecorder{tracetest.NewSpanRecorder()}
+		provider := sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans))
+		c := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
+			cfg.Observers = []coordinator.Observer{otherPropagator{}, tracing.New(provider, tracing.Options{})}
+		}))
+		propagator := propagation.NewCompositeTextMapPropagator(propagation.TraceContext{}, propagation.Baggage{})
+		first := propagator.Extract(t.Context(), propagation.MapCarrier{
+			"traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
+			"tracestate":  "vendor=first",
+			"baggage":     "user=first",
+		})
+		second, _ := provider.Tracer("test").Start(t.Context(), "second request")
+
+		pooled := &pooledContext{Context: t.Context()}
+		pooled.request.Store(&first)
+		lease, err := c.Node(1).Coordinator().Acquire(pooled, "key")
+		require.NoError(t, err)
+		pooled.request.Store(&second)
+		harness.Release(t, lease)
+		time.Sleep(time.Second)
+
+		require.Len(t, spans.Ended(), 3) // the acquire, the hold and the release
+		for _, s := range spans.Ended() {
+			require.Equal(t, trace.SpanContextFromContext(first), s.Parent(), s.Name())
+			require.Contains(t, s.Attributes(), attribute.String("baggage", "user=first"))
+		}
+	})
 }
 
 func TestObserver_LinksToRemoteHolder(t *testing.T) {
