@@ -16,7 +16,7 @@ import (
 //  3. The second returns the cause of its context, as an http.Client does.
 //  4. Its caller finds token.ErrStale, and concludes that the second write was not applied.
 //
-// UnknownOutcome and Cause enforce the rule for all guards.
+// The functions in this file enforce the rule for all guards.
 
 // notAppliedErrors are the errors of package token which mean that a write was not applied.
 var notAppliedErrors = []error{token.ErrStale, token.ErrInvalid, token.ErrFenceChanged, token.ErrIdempotencyKeyReused}
@@ -27,7 +27,7 @@ type notAppliedError struct{ text string }
 func (e *notAppliedError) Error() string { return e.text }
 
 // NewNotApplied is like errors.New for a sentinel error which means that a write was not applied.
-// The results of UnknownOutcome and Cause never match it.
+// The results of UnknownOutcome, HideNotApplied and Cause never match it.
 func NewNotApplied(text string) error { return &notAppliedError{text} }
 
 func meansNotApplied(err error) bool {
@@ -36,10 +36,18 @@ func meansNotApplied(err error) bool {
 }
 
 // UnknownOutcome returns the error of a write that failed with err, but may have been applied. It
-// matches token.ErrUnknownOutcome, and each error in err that does not mean "not applied". Its text
-// includes all of err's.
+// wraps token.ErrUnknownOutcome and HideNotApplied(err).
 func UnknownOutcome(err error) error {
-	return fmt.Errorf("%w: %w", token.ErrUnknownOutcome, &filteredError{err.Error(), withoutNotApplied(err)})
+	return fmt.Errorf("%w: %w", token.ErrUnknownOutcome, HideNotApplied(err))
+}
+
+// HideNotApplied returns an error with the text of err. It matches each error in err that does not
+// mean "not applied".
+func HideNotApplied(err error) error {
+	if !meansNotApplied(err) {
+		return err
+	}
+	return &filteredError{err.Error(), withoutNotApplied(err)}
 }
 
 // filteredError has the text of an error, and wraps only some of its parts.

@@ -2,16 +2,12 @@ package httpfence
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"time"
 )
 
 // pastDeadline is a deadline that interrupts blocked I/O immediately.
 var pastDeadline = time.Unix(1, 0)
-
-// errResponseTimeout is the cause with which a response is aborted after Config.ResponseTimeout.
-var errResponseTimeout = errors.New("client is too slow to read the response")
 
 // interruptOnDone calls setDeadline with a past time when ctx is done. stop waits for that call,
 // because a ResponseWriter must not be used after its handler has returned. It reports whether the
@@ -38,15 +34,17 @@ func interruptOnDone(ctx context.Context, setDeadline func(time.Time) error) (st
 //
 // The limit is on the total time of all writes. With a limit for each write, a client could read
 // just fast enough, and keep the resource locked for as long as the response lasts.
+//
+// It aborts a response only through the connection's write deadline, and never refuses a write
+// itself. If a middleware hid the deadline, the server would end the response normally after the
+// refused writes, and the client would take a part of the body for all of it.
 type clientWriter struct {
 	http.ResponseWriter
 	exchange  *exchange
 	remaining time.Duration // of Config.ResponseTimeout
-	truncated bool          // a write was refused
 	closed    bool          // the guard has returned
 
 	// Set by the first write.
-	ctx           context.Context // canceled when the response is aborted
 	reservation   *reservation
 	stopInterrupt func() bool
 }
@@ -74,18 +72,14 @@ func (w *clientWriter) flush() error {
 
 // send calls write, which may wait for the client.
 func (w *clientWriter) send(write func() error) error {
-	if w.closed && !w.truncated {
+	if w.closed {
 		return write()
 	}
-	if w.ctx == nil {
+	if w.reservation == nil {
 		w.start()
 	}
-	if err := context.Cause(w.ctx); err != nil {
-		w.truncated = true
-		return err
-	}
 	start := time.Now()
-	timer := time.AfterFunc(w.remaining, func() { w.reservation.cancel(errResponseTimeout) })
+	timer := time.AfterFunc(w.remaining, func() { w.reservation.cancel(nil) })
 	defer timer.Stop()
 	err := write()
 	w.remaining -= time.Since(start)
@@ -97,8 +91,9 @@ func (w *clientWriter) send(write func() error) error {
 func (w *clientWriter) start() {
 	x := w.exchange
 	x.stopRunning()
-	w.ctx, w.reservation = x.budget.reserve(context.Background(), int64(x.bodyBytes))
-	w.stopInterrupt = interruptOnDone(w.ctx, http.NewResponseController(w.ResponseWriter).SetWriteDeadline)
+	ctx, reservation := x.budget.reserve(context.Background(), int64(x.bodyBytes))
+	w.reservation = reservation
+	w.stopInterrupt = interruptOnDone(ctx, http.NewResponseController(w.ResponseWriter).SetWriteDeadline)
 }
 
 // close releases the reservation. It must be called before the guard returns.
@@ -109,11 +104,9 @@ func (w *clientWriter) start() {
 //  1. Nothing would release that reservation, and the request would end.
 //  2. Later requests would fill the budget, which would reclaim the reservation.
 //  3. That would set a deadline on a finished response, which crashes an HTTP/2 server.
-//
-// A truncated response still refuses writes, because they would follow a gap in its body.
 func (w *clientWriter) close() {
 	w.closed = true
-	if w.ctx != nil {
+	if w.reservation != nil {
 		w.stopInterrupt()
 		w.reservation.release()
 	}

@@ -7,8 +7,8 @@
 // # Headers
 //
 // A request carries its token in Fencing-Token, in decimal. The header must not be repeated. The
-// response to a request that has passed the check carries the same header. A router's answer to a
-// handler's panic may lack it, and so may its redirect after a handler's error.
+// response to a request that has passed the check carries the same header, unless the handler
+// panics. A write is done only if its response has a 2xx status and that header; see [Transport].
 //
 // The handler gets the headers that the guard has checked. The guard removes other
 // spellings of its headers, such as Fencing_Token, their names from Connection, and
@@ -63,7 +63,8 @@
 // [Config.ResponseTimeout]. That needs a ResponseWriter that supports deadlines; see
 // [net/http.ResponseController]. It applies only to the ResponseWriter that the guard passes on,
 // and only until the handler returns. If the handler sends no status, neither does the guard, so a
-// router can still send the handler's error.
+// router can still send the handler's error. The exception is a handler whose context has ended,
+// for which the guard sends 504.
 //
 // # Limitations
 //

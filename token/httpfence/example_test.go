@@ -71,6 +71,9 @@ func Example() {
 		} else if err != nil {
 			log.Fatal(err)
 		}
+		if resp.StatusCode != http.StatusOK {
+			log.Fatal(resp.Status) // the handler's own error
+		}
 		accepted, err := httpfence.TokenOf(resp)
 		if err != nil {
 			log.Fatal(err)

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math"
 	"net/http"
+	"reflect"
 	"slices"
 	"time"
 
@@ -54,8 +55,8 @@ type Config struct {
 	// the resource is unlocked, so blocking delays only that request.
 	OnStale func(*token.StaleError)
 	// Logger receives the failures of the store and of Verify, which are hidden from
-	// clients. Like OnStale, it can delay only the failed request. The default is
-	// slog.Default().
+	// clients, and the refusals of Guard.Wrap. Like OnStale, it can delay only the failed
+	// request. The default is slog.Default().
 	Logger *slog.Logger
 
 	// MaxRequestBytes limits a request body, which is buffered in memory. The
@@ -79,12 +80,14 @@ type Config struct {
 	// HandlerTimeout is the timeout of the handler's context for a write or a shared
 	// read. A handler that ignores it keeps the resource locked. One that returns must
 	// have stopped writing, which the ServeHTTP method of a gRPC server does not ensure.
-	// The default is 1 minute.
+	// If it returns after the timeout without a status, the guard sends 504. The write may
+	// then have been applied. The default is 1 minute.
 	HandlerTimeout time.Duration
 	// ResponseTimeout limits the total time for which the response to a write or a
 	// shared read may wait for its client. The response is then aborted. The default is
 	// 10 seconds, or half of HandlerTimeout if that is shorter, but at least 1 second.
 	// Keep it well below HandlerTimeout, or a client that does not read can make a write time out.
+	// It has no effect if a middleware wraps the ResponseWriter without an Unwrap method.
 	ResponseTimeout time.Duration
 }
 
@@ -196,8 +199,13 @@ func New(store Store, cfg Config) (*Guard, error) {
 // that modify the same resources must be wrapped by the same Guard.
 //
 // The resource is unlocked when next returns, so next must have finished its writes by then. Put
-// [http.TimeoutHandler] around both the guard and the router, and never around next.
+// [http.TimeoutHandler] around both the guard and the router. If next is one, the returned handler
+// answers every request with status 500 and logs the reason. Wrap cannot see one that is behind a
+// router or another middleware.
 func (g *Guard) Wrap(next http.Handler) http.Handler {
+	if reflect.TypeOf(next) == timeoutHandlerType {
+		return http.HandlerFunc(g.refuseTimeoutHandler)
+	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r = protectHeaders(r)
 		x := &exchange{Guard: g, next: next}
@@ -205,6 +213,20 @@ func (g *Guard) Wrap(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 		}
 	})
+}
+
+// timeoutHandlerType is the unexported type that http.TimeoutHandler returns.
+var timeoutHandlerType = reflect.TypeOf(http.TimeoutHandler(nil, 0, ""))
+
+// refuseTimeoutHandler answers in place of an http.TimeoutHandler behind the guard. Otherwise:
+//
+//  1. The TimeoutHandler returns while its handler still runs, and the guard unlocks the resource.
+//  2. The next holder writes.
+//  3. The abandoned handler overwrites that.
+func (g *Guard) refuseTimeoutHandler(w http.ResponseWriter, _ *http.Request) {
+	g.cfg.Logger.Error("http.TimeoutHandler behind the guard would let a handler write after the next holder; " +
+		"use http.TimeoutHandler(guard.Wrap(handler), ...) instead")
+	http.Error(w, "httpfence: http.TimeoutHandler must be around the guard, not behind it", http.StatusInternalServerError)
 }
 
 // Accept raises the fence of the lease's key to its token without writing. A new holder calls it
@@ -287,13 +309,10 @@ func isCancellation(ctx context.Context, err error) bool {
 
 // cancellation returns the error of a canceled context with its cause, such as the loss of a lease.
 func cancellation(ctx context.Context) error {
-	// An errgroup cancels its context with the first error. If that is a stale token for resource
-	// a, the canceled call for resource b must not match it.
-	cause := context.Cause(ctx)
-	for _, result := range []error{ErrUnavailable, token.ErrStale, token.ErrInvalid, token.ErrFenceChanged, context.DeadlineExceeded} {
-		if errors.Is(cause, result) {
-			return fmt.Errorf("%w: %v", ctx.Err(), cause)
-		}
+	// An errgroup cancels its context with the first error. If that is the timeout of a call for
+	// resource a, the canceled call for resource b must not match it.
+	if cause := context.Cause(ctx); errors.Is(cause, context.DeadlineExceeded) {
+		return fmt.Errorf("%w: %v", ctx.Err(), cause)
 	}
 	return withCause(ctx, ctx.Err())
 }

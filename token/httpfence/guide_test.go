@@ -1,7 +1,6 @@
 package httpfence_test
 
 import (
-	"errors"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -67,7 +66,6 @@ func TestPruneFences_OldLeaderCreatesResources(t *testing.T) {
 type ginContext struct {
 	Writer  http.ResponseWriter
 	Request *http.Request
-	Errors  []error
 	pending func(*ginContext) // nil once it has run, or after Abort
 }
 
@@ -85,39 +83,22 @@ func TestWrap_InsideGin(t *testing.T) {
 	s := newService(t, httpfence.Config{})
 	guard := s.guard
 	fenced := func(c *ginContext) {
-		passed := false
 		guard.Wrap(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-			passed = true
 			c.Request = r
 			c.Next()
 		})).ServeHTTP(c.Writer, c.Request)
-		if !passed {
-			c.Abort() // otherwise Gin runs the handler after a 412
-		}
-		if len(c.Errors) > 0 {
-			c.Writer.Header().Del(httpfence.TokenHeader) // the write failed
-		}
+		c.Abort() // otherwise Gin runs the handler after a 412
 	}
 	var handler echoHandler
 	s.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := &ginContext{Writer: w, Request: r, pending: func(c *ginContext) {
-			if c.Request.Method == http.MethodDelete {
-				c.Errors = append(c.Errors, errors.ErrUnsupported)
-				return
-			}
 			handler.ServeHTTP(c.Writer, c.Request)
 		}}
 		fenced(c)
 		c.Next() // Gin continues after a middleware has returned
-		if len(c.Errors) > 0 {
-			http.Redirect(w, r, "/error", http.StatusSeeOther)
-		}
 	})
 
 	require.Equal(t, "run 1: POST /documents/7 text", s.do(call{token: 5, body: "text"}).body)
 	s.do(call{token: 4}).requireProblem(t, http.StatusPreconditionFailed, "stale-token")
 	require.EqualValues(t, 1, handler.runs.Load())
-	failed := s.do(call{method: http.MethodDelete, token: 5})
-	require.Equal(t, http.StatusSeeOther, failed.status)
-	require.Empty(t, failed.header.Get(httpfence.TokenHeader), "a Transport would follow the redirect")
 }

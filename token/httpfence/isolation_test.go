@@ -75,6 +75,9 @@ func statusOf(t *testing.T, conn net.Conn) int {
 	return resp.StatusCode
 }
 
+// longResponseWrites is the number of writes in the "long" response of respondAtLength.
+const longResponseWrites = 200
+
 // respondAtLength sends the holder of token 5 more than a connection buffers. It ignores errors
 // and its context.
 func respondAtLength(w http.ResponseWriter, r *http.Request) {
@@ -91,7 +94,7 @@ func respondAtLength(w http.ResponseWriter, r *http.Request) {
 			_ = http.NewResponseController(w).Flush()
 		}
 	case "long":
-		for range 200 {
+		for range longResponseWrites {
 			_, _ = w.Write(make([]byte, 8*socketBytes))
 		}
 	default:
@@ -182,34 +185,21 @@ func TestSlowClients_TrickledResponseIsAborted(t *testing.T) {
 	})
 }
 
-// The guard aborts a response by setting a write deadline that has passed, which also keeps the
-// server from sending the last chunk. A middleware's ResponseWriter may hide the deadlines. The
-// guard then only refuses the handler's further writes, and the connection still works.
-func TestSlowClients_ResponseWithoutDeadlinesIsAborted(t *testing.T) {
+// A middleware hides the deadlines of the connection, and swallows panics. The guard then cannot
+// abort the response, so it must not drop a part of it.
+func TestSlowClients_ResponseWithoutDeadlinesIsComplete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		guarded := newService(t, httpfence.Config{}).guard.Wrap(http.HandlerFunc(respondAtLength))
 		s := serveInMemory(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			defer func() { _ = recover() }()
 			guarded.ServeHTTP(struct{ http.ResponseWriter }{w}, r)
 		}))
-		result := readSlowly(s.open("POST", 7, "Response: long\r\n\r\n"))
-		require.ErrorIs(t, <-result, io.ErrUnexpectedEOF, "the response must not look complete")
-	})
-}
-
-// The router has recovered from the guard's panic. Its write would follow a gap in the body.
-func TestSlowClients_TruncatedResponseRefusesLateWrites(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		lateErr := make(chan error, 1)
-		router := answerLate(newService(t, httpfence.Config{}).guard, respondAtLength, func(w http.ResponseWriter) {
-			_, err := io.WriteString(w, "end")
-			lateErr <- err
-		})
-		s := serveInMemory(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			router.ServeHTTP(struct{ http.ResponseWriter }{w}, r)
-		}))
-		result := readSlowly(s.open("POST", 7, "Response: long\r\n\r\n"))
-		require.ErrorContains(t, <-lateErr, "too slow")
-		<-result
+		resp, err := http.ReadResponse(bufio.NewReader(s.open("POST", 7, "Response: long\r\n\r\n")), nil)
+		require.NoError(t, err)
+		time.Sleep(2 * httpfence.DefaultResponseTimeout)
+		received, err := io.Copy(io.Discard, resp.Body)
+		require.NoError(t, err)
+		require.EqualValues(t, longResponseWrites*8*socketBytes, received)
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -18,9 +19,9 @@ var (
 	// ErrUnavailable reports that the guard is overloaded or that its store failed.
 	// A call that fails because its context was canceled returns that error instead.
 	// The request was not applied and may be retried.
-	ErrUnavailable = errors.New("httpfence: unavailable")
-	// ErrNoGuard reports that a response has no valid Fencing-Token header, which
-	// means that no guard checked the request.
+	ErrUnavailable = guard.NewNotApplied("httpfence: unavailable")
+	// ErrNoGuard reports that a response lacks the Fencing-Token header with which a guard
+	// confirms that it has checked the request.
 	ErrNoGuard = errors.New("httpfence: response did not come from a guard")
 )
 
@@ -162,7 +163,7 @@ func Error(resp *http.Response) error {
 	}
 	closeErr := resp.Body.Close()
 	if err != nil {
-		return fmt.Errorf("%w: status %d: %w", token.ErrUnknownOutcome, resp.StatusCode, errors.Join(err, closeErr))
+		return guard.UnknownOutcome(fmt.Errorf("status %d: %w", resp.StatusCode, errors.Join(err, closeErr)))
 	}
 	problem.Status = resp.StatusCode // the status member is only advisory (RFC 9457)
 	return problem

@@ -15,9 +15,10 @@ import (
 // after the guard has returned. If the guard had sent 200 by then, the client would take the failed
 // write for a success.
 type streamWriter struct {
-	dst   *clientWriter
-	token token.Token
-	wrote bool // the final header has been written
+	dst      *clientWriter
+	token    token.Token
+	wrote    bool // the final header has been written
+	panicked bool // the handler has ended without returning
 }
 
 // Header implements http.ResponseWriter.
@@ -25,26 +26,21 @@ func (w *streamWriter) Header() http.Header { return w.dst.Header() }
 
 // WriteHeader implements http.ResponseWriter.
 func (w *streamWriter) WriteHeader(status int) {
-	w.setToken()
-	if w.dst.closed && isResultRedirect(status) {
-		// The router's error handler redirects. With the token, a Transport would take that for the
-		// handler's success.
-		w.Header().Del(TokenHeader)
-	}
+	w.setToken(status)
 	w.wrote = w.wrote || status >= 200
 	w.dst.WriteHeader(status)
 }
 
 // Write implements http.ResponseWriter.
 func (w *streamWriter) Write(b []byte) (int, error) {
-	w.setToken()
+	w.setToken(http.StatusOK)
 	w.wrote = true
 	return w.dst.Write(b)
 }
 
 // FlushError supports http.ResponseController.
 func (w *streamWriter) FlushError() error {
-	w.setToken()
+	w.setToken(http.StatusOK)
 	w.wrote = true
 	return w.dst.flush()
 }
@@ -52,9 +48,17 @@ func (w *streamWriter) FlushError() error {
 // Flush implements http.Flusher.
 func (w *streamWriter) Flush() { _ = w.FlushError() }
 
-// setToken sets the token header, which the handler may have changed or removed.
-func (w *streamWriter) setToken() {
-	if !w.wrote {
+// setToken sets the token header for a response with the given status. The handler may have changed
+// or removed the header.
+//
+// After a panic, only an error status gets the token. A recovery middleware may just log the panic,
+// or send a page with status 200. With the token, a Transport would take that for a success.
+func (w *streamWriter) setToken(status int) {
+	switch {
+	case w.wrote:
+	case w.panicked && status < http.StatusBadRequest:
+		w.Header().Del(TokenHeader)
+	default:
 		w.Header().Set(TokenHeader, w.token.String())
 	}
 }

@@ -60,9 +60,6 @@ func (x *exchange) serve(w http.ResponseWriter, r *http.Request) (proceed bool) 
 	if problem != nil {
 		problem.ServeHTTP(x.client, r)
 	}
-	if x.client.truncated {
-		panic(http.ErrAbortHandler) // the client must not see a complete response
-	}
 	return problem == nil && safe && !shared
 }
 
@@ -210,7 +207,8 @@ func (x *exchange) serveWrite(w http.ResponseWriter, r *http.Request, write toke
 
 // run calls the handler for a request with token t. The resource must be locked.
 func (x *exchange) run(ctx context.Context, r *http.Request, t token.Token, body []byte) {
-	ctx, cancel := context.WithTimeout(ctx, x.cfg.HandlerTimeout)
+	deadline := time.Now().Add(x.cfg.HandlerTimeout)
+	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	r = r.WithContext(ctx)
 	r.ContentLength = int64(len(body))
@@ -220,18 +218,22 @@ func (x *exchange) run(ctx context.Context, r *http.Request, t token.Token, body
 		r.Body = io.NopCloser(bytes.NewReader(body))
 	}
 	stream := &streamWriter{dst: x.client, token: t}
-	stream.setToken() // for a handler that uses its router's ResponseWriter instead, as in Gin
+	stream.setToken(http.StatusOK) // for a handler that uses its router's ResponseWriter instead, as in Gin
 	returned := false
 	defer func() {
-		if !returned {
-			// A recovery middleware may redirect to an error page. With the token header, a
-			// Transport would follow that and report success.
-			stream.Header().Del(TokenHeader)
-		}
+		stream.panicked = !returned
+		stream.setToken(http.StatusOK) // the server sends that status if nobody sends another
 	}()
 	x.next.ServeHTTP(stream, r)
 	returned = true
-	stream.setToken() // for a handler that has written nothing
+
+	// A handler that gives up often just returns, and the server would report that with 200. Compare
+	// the time, because a connection that has the same deadline can fail before ctx is done.
+	timedOut := !time.Now().Before(deadline)
+	if !stream.wrote && (timedOut || ctx.Err() != nil) {
+		// Send no body. In Gin, it would follow one that the handler has sent past the guard.
+		stream.WriteHeader(http.StatusGatewayTimeout)
+	}
 }
 
 // reject returns the problem for an error of Guard.accept. It hides the details of a failure from

@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -64,13 +65,44 @@ func TestHandler_CompletesAfterClientDisconnect(t *testing.T) {
 }
 
 func TestHandler_Timeout(t *testing.T) {
-	s := serve(t, httpfence.Config{HandlerTimeout: time.Millisecond}, func(w http.ResponseWriter, r *http.Request) {
-		<-r.Context().Done()
-		if _, limited := r.Context().Deadline(); limited {
-			w.WriteHeader(http.StatusGatewayTimeout)
-		}
-	})
-	require.Equal(t, http.StatusGatewayTimeout, s.do(call{token: 5}).status)
+	write := call{token: 5}
+	sharedRead := call{method: "GET", token: 5, header: http.Header{httpfence.SharedHeader: {"true"}}}
+	for name, tc := range map[string]struct {
+		answer http.HandlerFunc
+		status int
+	}{
+		"no status":  {silentHandlers["return"], http.StatusGatewayTimeout},
+		"own status": {func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusCreated) }, http.StatusCreated},
+		"own body":   {func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "done") }, http.StatusOK},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newService(t, httpfence.Config{})
+				s.handler = s.guard.Wrap(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					<-r.Context().Done()
+					tc.answer(w, r)
+				}))
+				for _, c := range []call{write, sharedRead} {
+					start := time.Now()
+					require.Equal(t, tc.status, s.do(c).status)
+					require.Equal(t, httpfence.DefaultHandlerTimeout, time.Since(start))
+				}
+			})
+		})
+	}
+}
+
+func TestWrap_RefusesTimeoutHandler(t *testing.T) {
+	var log strings.Builder
+	var handler echoHandler
+	s := newService(t, httpfence.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	s.handler = s.guard.Wrap(http.TimeoutHandler(&handler, time.Minute, ""))
+	require.Equal(t, http.StatusInternalServerError, s.do(call{token: 5}).status)
+	require.Zero(t, handler.runs.Load())
+	require.Contains(t, log.String(), "http.TimeoutHandler(guard.Wrap(handler)")
+
+	s.handler = http.TimeoutHandler(s.guard.Wrap(&handler), time.Minute, "")
+	require.Equal(t, http.StatusOK, s.do(call{token: 5}).status)
 }
 
 func TestHandler_PanicKeepsFenceAndUnlocks(t *testing.T) {

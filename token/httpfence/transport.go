@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"sync/atomic"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -29,21 +30,22 @@ type Lease interface {
 // ends, it cancels active requests, including reads of their bodies, and rejects new ones.
 //
 // It returns [token.ErrInvalid] without sending if the token is invalid, or if the request already
-// has one.
+// has one. It does the same for a redirect to another scheme, host or port, where the token would
+// not be checked.
 //
-// If a write fails after it may have reached the server, the error wraps
-// [token.ErrUnknownOutcome]. [http.Client.Timeout] can replace that error, so set a deadline on the
-// request's context instead. A client that retries can replace it too, so retry in Base. A guard's
-// rejection is a normal response; use [Error] to detect it.
+// # Writes
 //
-// # Redirects
+// A write is a request with any method but GET, HEAD, OPTIONS and TRACE. It is done only if its
+// response has a 2xx status and carries its token in [TokenHeader]. Transport also returns a
+// response with a status of 400 or more, and a 307 or 308 that an [http.Client] can follow. Use
+// [Error] to detect a guard's rejection among them.
 //
-// Transport returns [token.ErrInvalid] for a redirect to another scheme, host or port, where the
-// token would not be checked. It does the same if a write gets status 301, 302 or 303, because an
-// [http.Client] would send a GET in its place.
+// For any other response, and if the write fails after it may have reached the server, the error
+// wraps [token.ErrUnknownOutcome]. It then never matches an error that means "not applied", such as
+// [token.ErrStale]. For a 2xx status without the token, it also wraps [ErrNoGuard].
 //
-// The exception is a 302 or 303 from a guarded handler, whose response has [TokenHeader]. That
-// handler has already run, so an error or rejection of the GET does not mean that the write failed.
+// [http.Client.Timeout] can replace that error, so set a deadline on the request's context instead.
+// A client that retries can replace it too, so retry in Base.
 type Transport struct {
 	// Base sends the requests. If nil, http.DefaultTransport is used. Base should leave
 	// redirects to the caller: one that follows them can send the token to another origin. If Base
@@ -86,15 +88,14 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 		err = withCause(ctx, err)
 		end()
 		if trace.maybeSent() && isWrite(req) {
-			err = fmt.Errorf("%w: %w", token.ErrUnknownOutcome, err)
+			err = guard.UnknownOutcome(err)
 		}
 		return nil, err
 	}
-	// A Base that wraps an http.Client, as retrying ones do, follows redirects itself.
-	if err := checkRedirects(resp.Request); err != nil {
+	if err := checkAnswer(out, resp); err != nil {
 		_ = resp.Body.Close()
 		end()
-		return nil, err
+		return nil, guard.UnknownOutcome(err)
 	}
 	resp.Request = req
 	resp.Body = &leaseBody{ReadCloser: resp.Body, ctx: ctx, end: end}
@@ -113,9 +114,6 @@ func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
 		return nil, withCause(ctx, fmt.Errorf("httpfence: request not sent: %w", ctx.Err()))
 	}
 	if err := sameOrigin(req); err != nil {
-		return nil, err
-	}
-	if err := checkRedirects(req); err != nil {
 		return nil, err
 	}
 	if len(req.Header.Values(TokenHeader)) > 0 {
@@ -145,12 +143,17 @@ func (t *Transport) shared() bool {
 	return t.Shared
 }
 
+// firstRequest returns the request whose redirects have led to req, or req itself.
+func firstRequest(req *http.Request) *http.Request {
+	for req.Response != nil && req.Response.Request != nil {
+		req = req.Response.Request
+	}
+	return req
+}
+
 // sameOrigin rejects a redirect away from the origin of the first request.
 func sameOrigin(req *http.Request) error {
-	first := req
-	for first.Response != nil && first.Response.Request != nil {
-		first = first.Response.Request
-	}
+	first := firstRequest(req)
 	if first.URL.Scheme != req.URL.Scheme || first.URL.Host != req.URL.Host {
 		return fmt.Errorf("%w: redirected from %s://%s to another origin, %s://%s",
 			token.ErrInvalid, first.URL.Scheme, first.URL.Host, req.URL.Scheme, req.URL.Host)
@@ -158,37 +161,45 @@ func sameOrigin(req *http.Request) error {
 	return nil
 }
 
-// checkRedirects rejects req if a redirect that led to it has turned a write into a read,
-// unless the handler itself sent that redirect. Without this rule:
+// checkAnswer returns an error if req is a write, and resp neither proves that it is done, nor
+// reports a failure, nor asks to send it elsewhere. Without this rule:
 //
-//  1. A client sends a PUT. A router redirects it to a cleaner path, or a middleware to a login
-//     page.
-//  2. The http.Client follows with a GET, which succeeds.
-//  3. The caller sees status 200, although nothing was written.
+//  1. A client sends a PUT. It reaches a route without a guard, or a middleware sends a login
+//     page, or redirects to one.
+//  2. The caller sees status 200, although the write was not fenced, or not applied.
 //
-// A handler may answer a write with 302 or 303, to show its result. The token header tells that
-// response from one that was sent before the guard. A 301 is rejected even with the header,
-// because a guard around a whole router also adds it to the router's own redirects.
-func checkRedirects(req *http.Request) error {
-	for req != nil && req.Response != nil && req.Response.Request != nil {
-		redirect := req.Response
-		becameRead := isWrite(redirect.Request) && !isWrite(req)
-		_, err := tokenOf(redirect.Header)
-		passedGuard := err == nil
-		fromHandler := passedGuard && isResultRedirect(redirect.StatusCode)
-		if becameRead && !fromHandler {
-			return fmt.Errorf("%w: status %d redirects a %s to %s as a %s, so the write may be lost; check the URL and the credentials",
-				token.ErrInvalid, redirect.StatusCode, redirect.Request.Method, req.URL.Redacted(), req.Method)
+// A redirect proves nothing even with the token, because a router or middleware behind the guard
+// may have sent it in place of the handler.
+func checkAnswer(req *http.Request, resp *http.Response) error {
+	const advice = "check the URL and the credentials; a handler must answer a write with a 2xx status"
+	status := resp.StatusCode
+	switch {
+	case !isWrite(req):
+		return nil
+	case resp.Request != nil && !isWrite(resp.Request):
+		// A Base that wraps an http.Client, as retrying ones do, follows redirects itself.
+		return fmt.Errorf("a redirect has turned the %s into a %s: %s", req.Method, resp.Request.Method, advice)
+	case status >= http.StatusBadRequest:
+		return nil
+	case status == http.StatusTemporaryRedirect, status == http.StatusPermanentRedirect:
+		if !canFollow(req, resp) {
+			return fmt.Errorf("status %d cannot be followed: that needs a Location, and Request.GetBody if there is a body", status)
 		}
-		req = redirect.Request
+		return nil
+	case status < http.StatusOK, status >= http.StatusMultipleChoices:
+		return fmt.Errorf("status %d with Location %.200q: %s", status, resp.Header.Get("Location"), advice)
+	case resp.Header.Get(TokenHeader) != req.Header.Get(TokenHeader):
+		return fmt.Errorf("%w: status %d without the request's %s: the route has no guard, "+
+			"a login or error page has answered, or a gateway drops the header", ErrNoGuard, status, TokenHeader)
 	}
 	return nil
 }
 
-// isResultRedirect reports whether status is a redirect with which a handler may answer a write
-// that it has applied.
-func isResultRedirect(status int) bool {
-	return status == http.StatusFound || status == http.StatusSeeOther
+// canFollow reports whether an http.Client can repeat req at the location that resp names.
+func canFollow(req *http.Request, resp *http.Response) bool {
+	first := firstRequest(req)
+	canResendBody := first.Body == nil || first.Body == http.NoBody || first.GetBody != nil
+	return canResendBody && resp.Header.Get("Location") != ""
 }
 
 // isWrite reports whether a client's request has an unsafe method. An empty method means GET.
@@ -208,12 +219,17 @@ func (t *connTrace) hooks() *httptrace.ClientTrace {
 // A transport that calls no trace hooks may have sent the request.
 func (t *connTrace) maybeSent() bool { return t.got.Load() || !t.requested.Load() }
 
-// withCause adds the cause of ctx to err if ctx is done.
+// withCause adds the cause of ctx to err if ctx is done. The cause may be the result of another
+// write, and net/http puts it into err itself, so withCause filters both.
 func withCause(ctx context.Context, err error) error {
-	if cause := context.Cause(ctx); cause != nil && !errors.Is(err, cause) {
-		return fmt.Errorf("%w: %w", cause, err)
+	cause := context.Cause(ctx)
+	if cause == nil {
+		return err
 	}
-	return err
+	if !errors.Is(err, cause) {
+		err = fmt.Errorf("%w: %w", cause, err)
+	}
+	return guard.HideNotApplied(err)
 }
 
 // leaseBody is a response body whose reads fail once the lease ends.

@@ -1,7 +1,6 @@
 package httpfence_test
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,7 +48,7 @@ func (s *recordingTransport) RoundTrip(r *http.Request) (*http.Response, error) 
 	if r.Body != nil {
 		_ = r.Body.Close()
 	}
-	return &http.Response{StatusCode: s.status, Header: http.Header{}, Body: http.NoBody}, nil
+	return &http.Response{StatusCode: s.status, Header: r.Header.Clone(), Body: http.NoBody}, nil
 }
 
 func TestTransport_AddsToken(t *testing.T) {
@@ -114,6 +113,7 @@ func TestTransport_CancelsWhenLeaseEnds(t *testing.T) {
 	entered := make(chan struct{}, 1)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/body" {
+			w.Header().Set(httpfence.TokenHeader, "5")
 			_, _ = io.WriteString(w, "half")
 			_ = http.NewResponseController(w).Flush()
 		}
@@ -153,6 +153,39 @@ func TestTransport_CancelsWhenLeaseEnds(t *testing.T) {
 	})
 }
 
+// An errgroup cancels the context of a write with the error of another write.
+func TestTransport_IgnoresResultOfOtherWrite(t *testing.T) {
+	for _, other := range []error{&token.StaleError{Resource: "other"}, token.ErrInvalid, httpfence.ErrUnavailable} {
+		for _, when := range []string{"before the status", "during the body"} {
+			t.Run(when, func(t *testing.T) {
+				ctx, cancel := context.WithCancelCause(t.Context())
+				defer cancel(nil)
+				finished := make(chan struct{})
+				defer close(finished)
+				s := serve(t, httpfence.Config{}, func(w http.ResponseWriter, _ *http.Request) {
+					if when == "before the status" {
+						cancel(other)
+					} else {
+						w.(http.Flusher).Flush()
+					}
+					<-finished
+				})
+				client := http.Client{Transport: &httpfence.Transport{Base: s.server.Client().Transport, Lease: newLease(t, 5)}}
+				resp, err := client.Do(call{}.request(ctx, s.server.URL))
+				if when == "before the status" {
+					require.ErrorIs(t, err, token.ErrUnknownOutcome)
+				} else {
+					require.NoError(t, err)
+					cancel(other)
+					_, err = read(resp)
+				}
+				require.ErrorContains(t, err, other.Error())
+				require.NotErrorIs(t, err, other)
+			})
+		}
+	}
+}
+
 func TestTransport_UnknownOutcome(t *testing.T) {
 	server := newServer(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
 	transport := &httpfence.Transport{Base: server.Client().Transport, Lease: newLease(t, 5)}
@@ -189,6 +222,7 @@ func TestTransport_RejectsCrossHostRedirect(t *testing.T) {
 		case "/moved":
 			http.Redirect(w, r, "/documents/7", http.StatusPermanentRedirect)
 		default:
+			w.Header().Set(httpfence.TokenHeader, "5")
 			fmt.Fprint(w, r.Header.Get(httpfence.TokenHeader))
 		}
 	}))
@@ -228,46 +262,63 @@ func (f followingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return resp, nil
 }
 
-func TestTransport_RedirectKeepsWrite(t *testing.T) {
-	// If the path ends with a status, redirect answers with that. Otherwise it reports the method.
-	redirect := func(w http.ResponseWriter, r *http.Request) {
+func TestTransport_WriteNeedsStatusAndToken(t *testing.T) {
+	// answer sends the status with which the path ends, and the parameter "to" as the location.
+	answer := func(w http.ResponseWriter, r *http.Request) {
 		status, err := strconv.Atoi(path.Base(r.URL.Path))
 		if err != nil {
-			fmt.Fprint(w, r.Method)
-			return
+			panic(err)
 		}
-		http.Redirect(w, r, cmp.Or(r.URL.Query().Get("next"), "/documents/target"), status)
+		if to := r.URL.Query().Get("to"); to != "" {
+			w.Header().Set("Location", to)
+		}
+		if other := r.URL.Query().Get("token"); other != "" {
+			w.Header().Set(httpfence.TokenHeader, other)
+		}
+		w.WriteHeader(status)
 	}
 	s := newService(t, httpfence.Config{})
 	mux := http.NewServeMux()
-	mux.HandleFunc("/router/", redirect)
-	mux.Handle("/documents/", s.guard.Wrap(http.HandlerFunc(redirect)))
+	mux.HandleFunc("/open/", answer)
+	mux.Handle("/documents/", s.guard.Wrap(http.HandlerFunc(answer)))
 	s.listen(mux)
 	bases := map[string]http.RoundTripper{
 		"plain":     s.server.Client().Transport,
 		"following": followingTransport{t, s.server.Client()},
 	}
 
-	const refused = ""
+	const (
+		noToken    = "without the request's Fencing-Token"
+		redirected = "must answer a write with a 2xx status"
+	)
 	for _, tc := range []struct {
 		method, path string
-		arrives      string // the method with which the request arrives at the target
+		status       int    // of the response, if there is one
+		cause        string // in the error otherwise
 	}{
-		{"PUT", "/router/301", refused},
-		{"POST", "/router/302", refused},
-		{"DELETE", "/router/303", refused},
-		{"POST", "/router/302?next=/documents/target/301", refused},
-		{"PUT", "/router/307", "PUT"},
-		{"PUT", "/router/308", "PUT"},
-		{"PUT", "/documents/301", refused}, // from a router behind the guard
-		{"POST", "/documents/302", "GET"},
-		{"POST", "/documents/303", "GET"},
-		{"PUT", "/documents/307?next=/router/302", refused},
-		{"PUT", "/router/307?next=/documents/303", "GET"},
-		{"POST", "/documents/303?next=/router/301", "GET"},
-		{"GET", "/router/301", "GET"},
-		{"", "/router/302", "GET"},
-		{"OPTIONS", "/router/302", "GET"},
+		{"PUT", "/documents/200", 200, ""},
+		{"DELETE", "/documents/204", 204, ""},
+		{"PUT", "/documents/500", 500, ""},
+		{"PUT", "/open/401", 401, ""},
+		{"PUT", "/open/307?to=/documents/201", 201, ""},
+		{"PUT", "/open/308?to=/open/307?to=/documents/201", 201, ""},
+		{"GET", "/open/200", 200, ""},
+		{"GET", "/open/301?to=/open/200", 200, ""},
+		{"", "/open/302?to=/open/200", 200, ""},
+		{"OPTIONS", "/open/302?to=/open/200", 200, ""},
+
+		{"POST", "/open/200", 0, noToken},
+		{"PUT", "/open/200?token=4", 0, noToken},
+		{"PUT", "/open/200?token=x", 0, noToken},
+		{"PUT", "/open/307?to=/open/200", 0, noToken},
+		{"PUT", "/documents/307?to=/open/200", 0, noToken},
+		{"PUT", "/open/301?to=/documents/200", 0, redirected},
+		{"POST", "/open/302?to=/open/200", 0, redirected},
+		{"POST", "/documents/302?to=/documents/200", 0, redirected},
+		{"POST", "/documents/303?to=/documents/412", 0, redirected},
+		{"PUT", "/open/307?to=/documents/303?to=/documents/200", 0, redirected},
+		{"PUT", "/documents/304", 0, redirected},
+		{"PUT", "/documents/307", 0, "cannot be followed"},
 	} {
 		for name, base := range bases {
 			t.Run(name+"/"+tc.method+tc.path, func(t *testing.T) {
@@ -275,47 +326,55 @@ func TestTransport_RedirectKeepsWrite(t *testing.T) {
 				req := call{path: tc.path, body: "text"}.request(t.Context(), s.server.URL)
 				req.Method = tc.method
 				resp, err := client.Do(req)
-				if tc.arrives == refused {
-					require.ErrorIs(t, err, token.ErrInvalid)
-					require.ErrorContains(t, errors.Unwrap(err), "/documents/target")
+				if tc.cause != "" {
+					require.ErrorIs(t, err, token.ErrUnknownOutcome)
+					require.NotErrorIs(t, err, token.ErrInvalid)
+					require.ErrorContains(t, err, tc.cause)
+					require.Equal(t, tc.cause == noToken, errors.Is(err, httpfence.ErrNoGuard))
 					return
 				}
 				require.NoError(t, err)
-				r, err := read(resp)
-				require.NoError(t, err)
-				require.Equal(t, tc.arrives, r.body)
+				require.NoError(t, resp.Body.Close())
+				require.Equal(t, tc.status, resp.StatusCode)
 			})
 		}
 	}
+
+	t.Run("body that cannot be sent again", func(t *testing.T) {
+		client := http.Client{Transport: &httpfence.Transport{Base: bases["plain"], Lease: newLease(t, 5)}}
+		req := call{path: "/open/307?to=/documents/200", body: "text"}.request(t.Context(), s.server.URL)
+		req.GetBody = nil
+		_, err := client.Do(req)
+		require.ErrorIs(t, err, token.ErrUnknownOutcome)
+		require.ErrorContains(t, err, "GetBody")
+	})
 }
 
-// A router's error handler redirects to a page that explains the failure.
-func TestTransport_RejectsRedirectAfterFailedHandler(t *testing.T) {
-	redirect := func(w http.ResponseWriter) {
-		w.Header().Set("Location", "/error")
-		w.WriteHeader(http.StatusSeeOther)
-	}
+// A middleware before the guard recovers from the handler's panic, and sends no error status.
+func TestTransport_PanicIsNoSuccess(t *testing.T) {
 	guard := newService(t, httpfence.Config{}).guard
-	for name, router := range map[string]http.Handler{
-		"Echo, after an error": answerLate(guard, silentHandlers["return"], redirect),
-		"Echo, after a panic":  answerLate(guard, silentHandlers["panic"], redirect),
-		"net/http, after a panic": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			defer func() {
-				_ = recover()
-				redirect(w)
-			}()
-			guard.Wrap(silentHandlers["panic"]).ServeHTTP(w, r)
-		}),
+	for name, answer := range map[string]func(http.ResponseWriter){
+		"nothing": func(http.ResponseWriter) {},
+		"status":  func(w http.ResponseWriter) { w.WriteHeader(http.StatusOK) },
+		"page":    func(w http.ResponseWriter) { _, _ = io.WriteString(w, "sorry") },
 	} {
-		t.Run(name, func(t *testing.T) {
-			mux := http.NewServeMux()
-			mux.Handle("/documents/", router)
-			mux.HandleFunc("/error", func(http.ResponseWriter, *http.Request) { t.Error("the redirect was followed") })
-			server := newServer(t, mux.ServeHTTP)
-			client := http.Client{Transport: &httpfence.Transport{Base: server.Client().Transport, Lease: newLease(t, 5)}}
-			_, err := client.Do(call{}.request(t.Context(), server.URL))
-			require.ErrorIs(t, err, token.ErrInvalid)
-		})
+		for router, handler := range map[string]http.Handler{
+			"Echo": answerLate(guard, silentHandlers["panic"], answer),
+			"net/http": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				defer func() {
+					_ = recover()
+					answer(w)
+				}()
+				guard.Wrap(silentHandlers["panic"]).ServeHTTP(w, r)
+			}),
+		} {
+			t.Run(router+"/"+name, func(t *testing.T) {
+				server := newServer(t, handler.ServeHTTP)
+				client := http.Client{Transport: &httpfence.Transport{Base: server.Client().Transport, Lease: newLease(t, 5)}}
+				_, err := client.Do(call{}.request(t.Context(), server.URL))
+				require.ErrorIs(t, err, token.ErrUnknownOutcome)
+			})
+		}
 	}
 }
 
