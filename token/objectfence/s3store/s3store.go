@@ -1,11 +1,11 @@
 // Package s3store implements [objectfence.Store] for Amazon S3 and compatible
-// servers that support conditional writes. Call [objectfence.Check] at startup to
-// check the server.
+// servers that support conditional writes. Call [objectfence.Check] at startup, so
+// that an unsuitable server stops a rollout.
 //
 // The client needs s3:GetObject, s3:PutObject and s3:ListBucket. Without
 // s3:ListBucket, S3 reports a missing object as AccessDenied, so a new resource can
-// be neither read nor written. Deleting versions needs s3:DeleteObject, and cleaning
-// up after a failed upload needs s3:AbortMultipartUpload.
+// be neither read nor written. Deleting versions, receipts and the object of a check
+// needs s3:DeleteObject. Cleaning up after a failed upload needs s3:AbortMultipartUpload.
 //
 // Errors from the server wrap a [smithy.APIError], which holds the error code.
 package s3store
@@ -39,6 +39,13 @@ const abortTimeout = 5 * time.Second
 // bucketPattern is looser than Amazon's naming rules, which other servers do not share.
 var bucketPattern = regexp.MustCompile(`^(arn:.+|\w[\w.:-]*)$`)
 
+// multiRegionPattern matches the ARN of a Multi-Region Access Point, which has no region, and its
+// alias.
+var multiRegionPattern = regexp.MustCompile(`^arn:[^:]*:s3::[^:]*:accesspoint[/:]|\.mrap$`)
+
+// directoryPattern matches the name of a directory bucket, or of an access point for one.
+var directoryPattern = regexp.MustCompile(`--xa?-s3$`)
+
 // Store keeps objects under a prefix of an S3 bucket. It is safe for concurrent
 // use.
 type Store struct {
@@ -54,7 +61,8 @@ var _ objectfence.Store = (*Store)(nil)
 // bucket. The prefix may be empty, and slashes at either end are ignored. New does
 // not contact the server or modify client. It returns [token.ErrInvalid] if client
 // is nil, bucket is not a name or ARN, or prefix contains a backslash, a control
-// character, or a segment that is empty, "." or "..".
+// character, or a segment that is empty, "." or "..". It also refuses a Multi-Region Access
+// Point, whose regions check conditions separately.
 //
 // The options configure uploads. By default, an upload has at most 10,000 parts of
 // 8 MiB, which is 78 GiB. Raise PartSizeBytes for larger content.
@@ -66,6 +74,10 @@ func New(client *s3.Client, bucket, prefix string, options ...func(*transfermana
 	// keys that differ from the ones written.
 	if !bucketPattern.MatchString(bucket) {
 		return nil, fmt.Errorf("%w: %q is not a bucket name or ARN", token.ErrInvalid, bucket)
+	}
+	if multiRegionPattern.MatchString(bucket) {
+		return nil, fmt.Errorf("%w: %q is a Multi-Region Access Point, so each region would have its own fence; use one bucket",
+			token.ErrInvalid, bucket)
 	}
 	prefix = strings.Trim(prefix, "/")
 	if prefix != "" {
@@ -179,9 +191,17 @@ func (s *Store) Upload(ctx context.Context, name objectfence.Name, body io.Reade
 
 // List implements [objectfence.Store] with one request per 1,000 objects. It skips
 // keys that are not valid names, such as those of a store with a longer prefix.
+//
+// A directory bucket lists only prefixes that end in a slash. There, List reads the names of all
+// objects of the store, and filters them.
 func (s *Store) List(ctx context.Context, prefix objectfence.Name) ([]objectfence.Name, error) {
+	in := &s3.ListObjectsV2Input{Bucket: &s.bucket, Prefix: s.key(prefix)}
+	if directoryPattern.MatchString(s.bucket) {
+		in.Prefix = s.key("")
+		in.Delimiter = aws.String("/") // skips the subdirectories
+	}
 	var names []objectfence.Name
-	pages := s3.NewListObjectsV2Paginator(s.client, &s3.ListObjectsV2Input{Bucket: &s.bucket, Prefix: s.key(prefix)})
+	pages := s3.NewListObjectsV2Paginator(s.client, in)
 	for pages.HasMorePages() {
 		page, err := pages.NextPage(ctx)
 		if err != nil {
@@ -189,7 +209,7 @@ func (s *Store) List(ctx context.Context, prefix objectfence.Name) ([]objectfenc
 		}
 		for _, object := range page.Contents {
 			name := objectfence.Name(strings.TrimPrefix(aws.ToString(object.Key), s.prefix))
-			if name.Validate() == nil {
+			if name.Validate() == nil && strings.HasPrefix(string(name), string(prefix)) {
 				names = append(names, name)
 			}
 		}
@@ -204,8 +224,11 @@ func (s *Store) Remove(ctx context.Context, name objectfence.Name) error {
 		return err
 	}
 	_, err := s.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &s.bucket, Key: s.key(name)})
-	if errorCode(err) == "NoSuchKey" {
+	switch errorCode(err) {
+	case "NoSuchKey":
 		return nil
+	case "AccessDenied":
+		err = fmt.Errorf("%w: %w", objectfence.ErrRejected, err)
 	}
 	return s.wrapError(name, err)
 }

@@ -6,10 +6,12 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"unsafe"
 
+	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -59,6 +61,55 @@ func TestNew(t *testing.T) {
 	for prefix, want := range map[string]string{"": "n", "/": "n", "a/b": "a/b/n", "/a/": "a/n"} {
 		require.Equal(t, want, *newStore(t, s3.New(s3.Options{}), "bucket", prefix).key("n"))
 	}
+}
+
+func TestNew_RefusesMultiRegionAccessPoint(t *testing.T) {
+	for _, bucket := range []string{
+		"arn:aws:s3::123456789012:accesspoint/mfzwi23gnjvgw.mrap",
+		"arn:aws:s3::123456789012:accesspoint:mfzwi23gnjvgw.mrap",
+		"arn:aws-cn:s3::123456789012:accesspoint/alias",
+		"mfzwi23gnjvgw.mrap",
+	} {
+		_, err := New(s3.New(s3.Options{}), bucket, "")
+		require.ErrorIs(t, err, token.ErrInvalid, bucket)
+		require.ErrorContains(t, err, "Multi-Region Access Point")
+	}
+}
+
+// A directory bucket lists only prefixes that end in a slash.
+func TestList_DirectoryBucket(t *testing.T) {
+	keys := []string{"a.1", "b.1", "reports/a.1", "reports/a.2", "reports/b.1", "reports/nested/a.3"}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		prefix := r.URL.Query().Get("prefix")
+		if prefix != "" && !strings.HasSuffix(prefix, "/") {
+			http.Error(w, "<Error><Code>InvalidRequest</Code></Error>", http.StatusBadRequest)
+			return
+		}
+		fmt.Fprint(w, "<ListBucketResult>")
+		for _, key := range keys {
+			if strings.HasPrefix(key, prefix) {
+				fmt.Fprintf(w, "<Contents><Key>%s</Key></Contents>", key)
+			}
+		}
+		fmt.Fprint(w, "</ListBucketResult>")
+	}))
+	defer server.Close()
+	client := s3.New(s3.Options{
+		BaseEndpoint: &server.URL, Region: "us-east-1", UsePathStyle: true, DisableS3ExpressSessionAuth: aws.Bool(true),
+	})
+	for _, bucket := range []string{"bucket--use1-az4--x-s3", "point--use1-az4--xa-s3"} {
+		for prefix, want := range map[string][]objectfence.Name{"": {"a.1"}, "reports": {"a.1", "a.2"}} {
+			names, err := newStore(t, client, bucket, prefix).List(t.Context(), "a.")
+			require.NoError(t, err)
+			require.Equal(t, want, names)
+		}
+	}
+}
+
+// Check repeats a failed Remove, unless the store has rejected it.
+func TestRemove_AccessDenied(t *testing.T) {
+	store, _ := respondWith(t, http.StatusForbidden, "AccessDenied")
+	require.ErrorIs(t, store.Remove(t.Context(), "a"), objectfence.ErrRejected)
 }
 
 func TestPutIf_Errors(t *testing.T) {
