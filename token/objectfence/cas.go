@@ -6,16 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
-	"time"
 
 	"github.com/palisade-go/palisade/internal/guard"
-	"github.com/palisade-go/palisade/token"
 )
-
-// maxAttempts limits the attempts at a conditional write that fail without the progress of another
-// writer. The pauses between them add up to about 2 seconds, and to 4.3 seconds at most.
-const maxAttempts = 24
 
 // state is a pointer with its ETag, which is Absent if the pointer does not
 // exist.
@@ -77,22 +70,21 @@ func (g *Guard) fetch(ctx context.Context, cur state) ([]byte, error) {
 // result of decide, and retries on conflict until ctx is done. A nil result
 // leaves the pointer unchanged.
 func (g *Guard) updatePointer(ctx context.Context, resource string, decide func(cur state) (*pointer, error)) error {
-	id, err := newID()
-	if err != nil {
-		return err
-	}
-	return g.updatePointerWithID(ctx, resource, id, decide)
+	return g.updatePointerWithID(ctx, resource, newID(), decide)
 }
 
 // updatePointerWithID is updatePointer with a given swap ID. All attempts share
 // the ID, since at most one of them takes effect.
 func (g *Guard) updatePointerWithID(ctx context.Context, resource, id string, decide func(cur state) (*pointer, error)) error {
+	if err := g.checkStore(ctx); err != nil {
+		return err
+	}
 	unlock, err := g.locks.Lock(ctx, resource)
 	if err != nil {
 		return contextError(ctx)
 	}
 	defer unlock()
-	for try := 0; ; try++ {
+	for attempt := 1; ; attempt++ {
 		cur, err := g.read(ctx, resource)
 		if err != nil {
 			return err
@@ -106,13 +98,16 @@ func (g *Guard) updatePointerWithID(ctx context.Context, resource, id string, de
 		case next == nil:
 			return nil
 		default:
+			if err := g.archiveDropped(ctx, cur.pointer, *next); err != nil {
+				return err
+			}
 			done, err := g.swap(ctx, cur, *next, id)
 			if done || err != nil {
 				return err
 			}
 		}
-		if err := backoff(ctx, try); err != nil {
-			return err
+		if guard.Backoff(ctx, attempt) != nil {
+			return contextError(ctx)
 		}
 	}
 }
@@ -137,12 +132,12 @@ func (g *Guard) swap(ctx context.Context, cur state, next pointer, id string) (d
 		return false, err
 	}
 	var firstErr error
-	for try := 0; ; try++ {
+	for attempt := 1; ; attempt++ {
 		_, err := g.store.PutIf(ctx, PointerName(cur.Resource), body, cur.etag)
 		if err == nil {
 			return true, nil
 		}
-		if isRejection(err) && firstErr == nil {
+		if isRejection(ctx, err) && firstErr == nil {
 			return false, fmt.Errorf("swap pointer of %.64q: %w", cur.Resource, err)
 		}
 		firstErr = cmp.Or(firstErr, err)
@@ -156,65 +151,15 @@ func (g *Guard) swap(ctx context.Context, cur state, next pointer, id string) (d
 			return false, unknownOutcome(cur.Resource, firstErr, errors.New("too many later swaps"))
 		case latest.lastSwap() != cur.lastSwap():
 			return false, nil // an ordinary conflict
-		case try+1 == maxAttempts:
+		case attempt == maxAttempts:
 			return false, unknownOutcome(cur.Resource, firstErr, exhausted(err))
 		}
-		if err := backoff(ctx, try); err != nil {
-			return false, unknownOutcome(cur.Resource, firstErr, err)
+		if guard.Backoff(ctx, attempt) != nil {
+			return false, unknownOutcome(cur.Resource, firstErr, contextError(ctx))
 		}
 	}
-}
-
-// exhausted returns the error for a write that has failed maxAttempts times. last is the error of
-// the last attempt.
-func exhausted(last error) error {
-	if !errors.Is(last, ErrPreconditionFailed) {
-		return fmt.Errorf("tried %d times: %w", maxAttempts, last)
-	}
-	return fmt.Errorf("%w: the server keeps failing a precondition that holds, as Ceph 16 does for every If-Match "+
-		"with a quoted ETag; a server that always does so cannot be used: %w", ErrNoConditionalWrites, last)
-}
-
-// isRejection reports whether an error of PutIf means that the call had no effect, and that a retry
-// would fail too.
-func isRejection(err error) bool {
-	return errors.Is(err, ErrRejected) || errors.Is(err, ErrTooLarge) || errors.Is(err, token.ErrInvalid)
 }
 
 func unknownOutcome(resource string, putErr, reason error) error {
-	return fmt.Errorf("%w: swap pointer of %.64q: %w (then: %w)", token.ErrUnknownOutcome, resource, putErr, reason)
-}
-
-const (
-	minBackoff = 2 * time.Millisecond
-	maxBackoff = 250 * time.Millisecond
-)
-
-func backoffLimit(try int) time.Duration {
-	const maxDoublings = 10 // exceeds maxBackoff without overflowing
-	return min(maxBackoff, minBackoff<<min(try, maxDoublings))
-}
-
-// backoff sleeps with exponential backoff and full jitter, or until ctx is done.
-func backoff(ctx context.Context, try int) error {
-	timer := time.NewTimer(rand.N(backoffLimit(try)))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
-	if ctx.Err() != nil { // even if the delay has elapsed too
-		return contextError(ctx)
-	}
-	return nil
-}
-
-// contextError wraps both ctx.Err() and its cause.
-func contextError(ctx context.Context) error {
-	err := ctx.Err()
-	cause := guard.Cause(ctx)
-	if errors.Is(cause, err) {
-		return fmt.Errorf("objectfence: %w", cause)
-	}
-	return fmt.Errorf("objectfence: %w: %w", err, cause)
+	return guard.UnknownOutcome(fmt.Errorf("swap pointer of %.64q: %w (then: %w)", resource, putErr, reason))
 }

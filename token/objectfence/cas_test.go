@@ -192,7 +192,23 @@ func TestSwap_LostResponse(t *testing.T) {
 			_, err := newGuard(t, store).Do(ctx, w, put("new"))
 			require.ErrorIs(t, err, token.ErrUnknownOutcome)
 			require.ErrorIs(t, err, errLost)
+			require.NotErrorIs(t, err, ErrRejected)
 		})
+	})
+	t.Run("unknown if canceled by the error of another write", func(t *testing.T) {
+		for _, other := range []error{token.ErrStale, token.ErrInvalid, ErrRejected} {
+			store := start(t, true)
+			ctx, cancel := context.WithCancelCause(ctx)
+			store.setFault(func(put func() (ETag, error)) (ETag, error) {
+				_, err := put()
+				require.NoError(t, err)
+				cancel(other)
+				return Absent, context.Cause(ctx) // as an http.Client does
+			})
+			_, err := newGuard(t, store).Do(ctx, w, put("new"))
+			require.ErrorIs(t, err, token.ErrUnknownOutcome)
+			require.NotErrorIs(t, err, other)
+		}
 	})
 }
 
@@ -307,33 +323,22 @@ func TestCheck_FailsIfContextEndsDuringPause(t *testing.T) {
 // Another process writes the object just before each write, far more often than maxAttempts. The
 // server is then overloaded for a moment.
 func TestRetry_OutlastsRealConflicts(t *testing.T) {
-	others := map[string]func(*testing.T, Store){
-		"Check": func(t *testing.T, store Store) { require.NoError(t, Check(t.Context(), store)) },
-		"Do": func(t *testing.T, store Store) {
-			_, err := newGuard(t, store).DeleteUnreferenced(t.Context(), "r") // swaps the pointer
-			require.NoError(t, err)
-		},
-	}
-	for name, write := range writers {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				shared := newMemStore()
-				const contention = time.Minute
-				began := time.Now()
-				store := refusingStore{shared, func(ETag) error {
-					switch elapsed := time.Since(began); {
-					case elapsed < contention:
-						others[name](t, shared)
-					case elapsed < contention+300*time.Millisecond:
-						return errSlowDown
-					}
-					return nil
-				}}
-				require.NoError(t, write(t, store))
-				require.GreaterOrEqual(t, time.Since(began), contention)
-			})
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		shared := newMemStore()
+		const contention = time.Minute
+		began := time.Now()
+		store := refusingStore{shared, func(ETag) error {
+			switch elapsed := time.Since(began); {
+			case elapsed < contention:
+				collect(t, shared) // swaps the pointer
+			case elapsed < contention+300*time.Millisecond:
+				return errSlowDown
+			}
+			return nil
+		}}
+		require.NoError(t, writers["Do"](t, store))
+		require.GreaterOrEqual(t, time.Since(began), contention)
+	})
 }
 
 func TestSwap_DefiniteErrors(t *testing.T) {
@@ -430,12 +435,4 @@ func TestSwap_PutInProgressIsNotAppliedTwice(t *testing.T) {
 		time.Sleep(time.Second) // for the first copy, if the random pause was shorter
 		require.Equal(t, "mine", contentOf(t, g, "r"))
 	})
-}
-
-func TestBackoff_Limit(t *testing.T) {
-	require.Equal(t, minBackoff, backoffLimit(0))
-	require.Equal(t, 2*minBackoff, backoffLimit(1))
-	for _, try := range []int{7, 8, 63, 64, 1 << 30} {
-		require.Equal(t, maxBackoff, backoffLimit(try), try)
-	}
 }

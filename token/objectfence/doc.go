@@ -19,15 +19,16 @@
 //
 // # Limitations
 //
-// Old versions accumulate until [Guard.DeleteUnreferenced] is called. Fences are not pruned: each
-// resource keeps one pointer beside its current version. The pointer's size does not grow with the
-// number of writes beyond [Config.MaxIdempotencyKeys] receipts and 32 swap IDs.
+// Old versions accumulate until [Guard.DeleteUnreferenced] is called, and receipts until
+// [Guard.PruneReceipts] is. Fences are not pruned: each resource keeps one pointer beside its current
+// version. The pointer holds at most [Config.MaxIdempotencyKeys] receipts and 32 swap IDs.
 //
-// A server or proxy that ignores If-Match or If-None-Match defeats the guard, so
-// call [Check] at startup. Reads must not be served from a stale cache.
+// A guard refuses to write to a store that fails [Check]. It cannot detect a server that ignores
+// conditions only at times, or reads that are served from a stale cache.
 //
-// Deleting a pointer or restoring it from a backup lowers its fence. Stop all
-// writers during a restore, and have each holder call [Guard.Accept] afterward.
+// Deleting a pointer or restoring it from a backup lowers its fence. Stop all writers during a
+// restore, and have each holder call [Guard.Accept] afterward. Delete the receipt objects that the
+// backup lacks, or the writes that the restore has undone are skipped.
 //
 // # Format
 //
@@ -38,7 +39,9 @@
 //	H.version.TOKEN.ID       a version; TOKEN is 16 hex digits, ID is 32 random hex digits
 //	H.version.TOKEN.ID.BASE  a version written by Put; ID is also the ID of its swap, and
 //	                         BASE is the last swap before the upload, or "none"
-//	check                    written by Check
+//	receipt.H.K              a receipt that has left the pointer; K is the hex SHA-256
+//	                         hash of the idempotency key
+//	check.ID                 written and removed by Check
 //
 // The pointer is JSON as written by encoding/json with two-space indentation, no
 // HTML escaping and a final newline. The guard rejects any other encoding.
@@ -49,4 +52,7 @@
 //	version     name, bytes and sha256; omitted before the first write
 //	operations  id, token and base64 value, oldest first; omitted if empty
 //	moves       the IDs of the last 32 swaps, oldest first
+//
+// A receipt object is JSON with the fields of an operation, the format 1, and in "archived" the time
+// at which it left the pointer (RFC 3339).
 package objectfence

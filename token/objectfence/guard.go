@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
@@ -25,10 +26,10 @@ const (
 type Config struct {
 	// Store holds the objects. Required.
 	Store Store
-	// MaxIdempotencyKeys is the number of receipts kept per resource. The oldest is
-	// evicted first, after which a retry is applied again. Receipts enlarge the
-	// pointer, which every call reads. Zero means DefaultMaxIdempotencyKeys, and the
-	// maximum is IdempotencyKeysLimit.
+	// MaxIdempotencyKeys is the number of receipts kept in a resource's pointer, which every call
+	// reads. Each older receipt moves to an object of its own, and stays until
+	// Guard.PruneReceipts deletes it. Zero means DefaultMaxIdempotencyKeys, and the maximum is
+	// IdempotencyKeysLimit.
 	MaxIdempotencyKeys int
 }
 
@@ -38,10 +39,15 @@ type Config struct {
 //
 // The key of a [token.Lease] names the resource. If you have only a token, pass a [token.Write]. A
 // write returns [token.ErrInvalid] if the lease is shared or of a semaphore. So does any call that
-// would cover several keys of a lease set, because a store swaps one object at a time.
+// would cover several keys of a lease set, because a store swaps one object at a time. A
+// pointer has no room for a [token.Fingerprint], so a write with one is invalid too.
+//
+// Until the store has passed [Check] once for this guard, each call that may change a pointer runs
+// Check first, and returns its error. So reuse a guard. One that only reads needs no right to write.
 type Guard struct {
 	store   Store
 	maxKeys int
+	checked atomic.Bool // the store has passed Check
 	// locks keeps writers in this process from racing and uploading versions that
 	// are never used. Correctness does not depend on it.
 	locks guard.KeyMutex
@@ -56,7 +62,7 @@ type Content struct {
 }
 
 // New returns a guard, or [token.ErrInvalid] if config is invalid. It does not
-// contact the store; see [Check].
+// contact the store.
 func New(config Config) (*Guard, error) {
 	var errs []error
 	if config.Store == nil {
@@ -98,8 +104,8 @@ func (g *Guard) Accept(ctx context.Context, lease token.Lease) error {
 }
 
 // ResetFence lowers the fence of r.Resource from r.From to r.To. See [token.Reset] for when and
-// how to do that safely. It keeps the content and the receipts, but lowers their tokens to at most
-// r.To. A concurrent write may return [token.ErrUnknownOutcome].
+// how to do that safely. It keeps the content and the receipts, but lowers the tokens of those in the
+// pointer to at most r.To. A concurrent write may return [token.ErrUnknownOutcome].
 //
 // It returns [token.ErrFenceChanged] if the fence is another one, and [token.ErrInvalid] if r is
 // invalid. Otherwise it blocks and fails like [Guard.Accept], and can be retried.
@@ -112,11 +118,7 @@ func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
 	// and Put would commit a missing object. Replacing all swap IDs prevents that; see isPending.
 	swaps := make([]string, maxSwaps)
 	for i := range swaps {
-		id, err := newID()
-		if err != nil {
-			return err
-		}
-		swaps[i] = id
+		swaps[i] = newID()
 	}
 	return g.updatePointer(ctx, r.Resource, func(cur state) (*pointer, error) {
 		if err := r.CheckFence(cur.Token); err != nil || cur.Token == r.To {
@@ -142,24 +144,6 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 	}
 	cur, err := g.read(ctx, resource)
 	return cur.Token, err
-}
-
-// Receipt returns the stored receipt for key, with Replayed set, and reports
-// whether there is one. Call it after [Guard.Accept] to skip expensive work that
-// an earlier holder has completed. Its cost and errors are those of
-// [Guard.Highest].
-func (g *Guard) Receipt(
-	ctx context.Context, resource string, key token.IdempotencyKey,
-) (receipt token.Receipt, found bool, err error) {
-	if err := guard.ValidateIdempotencyKey(resource, key); err != nil {
-		return token.Receipt{}, false, err
-	}
-	cur, err := g.read(ctx, resource)
-	if err != nil {
-		return token.Receipt{}, false, err
-	}
-	receipt, found = cur.receipt(key)
-	return receipt, found, nil
 }
 
 // Current returns the verified content of resource. It costs two reads, and
@@ -212,6 +196,20 @@ func (g *Guard) Read(ctx context.Context, lease token.Lease) (Content, error) {
 	return content, nil
 }
 
+// writeOf returns the only write of lease. It refuses a fingerprint, because a caller would rely on
+// it to detect a reused idempotency key.
+func writeOf(lease token.Lease) (token.Write, error) {
+	w, err := guard.SingleWrite(lease)
+	if err != nil {
+		return token.Write{}, err
+	}
+	if !w.Fingerprint.IsZero() {
+		return token.Write{}, fmt.Errorf("%w: objectfence cannot store a fingerprint: "+
+			"return it in Update.Value, and compare that with the value of a replayed receipt", token.ErrInvalid)
+	}
+	return w, nil
+}
+
 // raise returns the pointer with its fence raised to w.Token, or nil if it would
 // not change.
 func raise(cur state, w token.Write) *pointer {
@@ -244,9 +242,9 @@ var errSuperseded = errors.New("pointer superseded")
 // The change function receives a copy of the current content, or nil before the
 // first write. Do calls it again after each conflict until ctx is done, so it
 // must have no side effects. It deadlocks if it writes to the same resource
-// through g. Each attempt costs three reads and two writes. If the store fails the
-// swap, as an overloaded one does, Do tries the swap up to 24 times, with pauses of about
-// 2 seconds in total.
+// through g. Each attempt costs three reads and two writes. An idempotency key adds one
+// read, and one write once the pointer is full of receipts. If the store fails the swap, as an
+// overloaded one does, Do tries the swap up to 24 times, with pauses of about 2 seconds in total.
 //
 // Do returns a [*token.StaleError] for a stale token and [token.ErrInvalid] for
 // invalid arguments. It may also return [ErrTooLarge], [ErrCorrupt], [ErrFormat],
@@ -256,7 +254,7 @@ var errSuperseded = errors.New("pointer superseded")
 func (g *Guard) Do(
 	ctx context.Context, lease token.Lease, change func(ctx context.Context, old []byte) (Update, error),
 ) (receipt token.Receipt, err error) {
-	w, err := guard.SingleWrite(lease)
+	w, err := writeOf(lease)
 	if err != nil {
 		return token.Receipt{}, err
 	}
@@ -264,12 +262,13 @@ func (g *Guard) Do(
 		return token.Receipt{}, fmt.Errorf("%w: nil change for resource %.64q", token.ErrInvalid, w.Resource)
 	}
 	err = g.updatePointer(ctx, w.Resource, func(cur state) (*pointer, error) {
-		if w.IdempotencyKey != "" {
-			var found bool
-			receipt, found = cur.receipt(w.IdempotencyKey)
-			if found {
-				return raise(cur, w), nil
-			}
+		recorded, found, err := g.findReceipt(ctx, cur.pointer, w.IdempotencyKey)
+		if err != nil {
+			return nil, err
+		}
+		if found {
+			receipt = recorded
+			return raise(cur, w), nil
 		}
 		if err := w.CheckFence(cur.Token); err != nil {
 			return nil, err
@@ -314,11 +313,7 @@ func (g *Guard) prepare(
 		return nil, nil, fmt.Errorf("%w: value of %d bytes exceeds the limit of %d",
 			ErrTooLarge, len(update.Value), MaxValueBytes)
 	}
-	id, err := newID()
-	if err != nil {
-		return nil, nil, err
-	}
-	v, uploadErr := g.upload(ctx, versionName(w, id), bytes.NewReader(update.Body))
+	v, uploadErr := g.upload(ctx, versionName(w, newID()), bytes.NewReader(update.Body))
 	// Read the pointer again, to detect a conflict before the swap if possible. The
 	// change function and the upload can be slow, and other writers may have swapped
 	// more than maxSwaps times meanwhile. Our swap would be rejected, and the pointer

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"runtime"
 	"strings"
@@ -18,7 +17,7 @@ import (
 
 func TestGuard_Conformance(t *testing.T) {
 	open := func(t *testing.T, store Store) fencetest.Guard {
-		g, err := New(Config{Store: store, MaxIdempotencyKeys: IdempotencyKeysLimit})
+		g, err := New(Config{Store: store, MaxIdempotencyKeys: 2}) // so that most receipts are archived
 		require.NoError(t, err)
 		return listGuard{g, store}
 	}
@@ -135,26 +134,6 @@ func TestDo_ChangeFunction(t *testing.T) {
 			}
 			require.Empty(t, store.names(""))
 		})
-	}
-}
-
-func TestDo_EvictsOldestKey(t *testing.T) {
-	ctx := context.Background()
-	for configured, limit := range map[int]int{0: DefaultMaxIdempotencyKeys, 3: 3, IdempotencyKeysLimit: IdempotencyKeysLimit} {
-		g, err := New(Config{Store: newMemStore(), MaxIdempotencyKeys: configured})
-		require.NoError(t, err)
-		for n := range limit + 1 {
-			w := token.Write{Resource: "r", Token: 5, IdempotencyKey: token.IdempotencyKey(fmt.Sprint(n))}
-			receipt, err := g.Do(ctx, w, put(fmt.Sprint(n)))
-			require.NoError(t, err)
-			require.False(t, receipt.Replayed)
-		}
-		receipt, err := g.Do(ctx, token.Write{Resource: "r", Token: 5, IdempotencyKey: "1"}, mustNotRun(t))
-		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 5, Value: []byte("wrote 1"), Replayed: true}, receipt)
-		receipt, err = g.Do(ctx, token.Write{Resource: "r", Token: 5, IdempotencyKey: "0"}, put("again"))
-		require.NoError(t, err)
-		require.False(t, receipt.Replayed)
 	}
 }
 

@@ -24,10 +24,13 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
+// newGuard returns a guard that skips the check of its store, so that a test's faults hit the
+// guard's own requests.
 func newGuard(t testing.TB, store Store) *Guard {
 	t.Helper()
 	g, err := New(Config{Store: store})
 	require.NoError(t, err)
+	g.checked.Store(true)
 	return g
 }
 

@@ -33,7 +33,7 @@ type pointer struct {
 	Token token.Token `json:"token"`
 	// Version is nil until the first write.
 	Version *version `json:"version,omitempty"`
-	// Operations holds the receipts, oldest first.
+	// Operations holds the newest receipts, oldest first.
 	Operations []operation `json:"operations,omitempty"`
 	// Swaps holds the IDs of recent swaps, oldest first. After a lost response, a writer
 	// looks for its ID here.
@@ -58,6 +58,11 @@ type operation struct {
 	Value []byte               `json:"value,omitempty"`
 }
 
+// replay returns the receipt for a retry of o.
+func (o operation) replay() token.Receipt {
+	return token.Receipt{Token: o.Token, Value: cloneValue(o.Value), Replayed: true}
+}
+
 func (p pointer) find(id token.IdempotencyKey) *operation {
 	for i := range p.Operations {
 		if p.Operations[i].ID == id {
@@ -65,14 +70,6 @@ func (p pointer) find(id token.IdempotencyKey) *operation {
 		}
 	}
 	return nil
-}
-
-func (p pointer) receipt(id token.IdempotencyKey) (token.Receipt, bool) {
-	o := p.find(id)
-	if o == nil {
-		return token.Receipt{}, false
-	}
-	return token.Receipt{Token: o.Token, Value: cloneValue(o.Value), Replayed: true}, true
 }
 
 // lastSwap returns the ID of the newest swap, or "" if there is none.
@@ -188,22 +185,21 @@ func isHex(s string, bytes int) bool {
 	return err == nil && len(decoded) == bytes && hex.EncodeToString(decoded) == s
 }
 
-// resourceName returns the common prefix of a resource's objects. Hashing maps
-// any resource name to a valid object name of fixed length.
-func resourceName(resource string) string {
-	sum := sha256.Sum256([]byte(resource))
+// hashName maps a resource name or idempotency key to a valid object name of fixed length.
+func hashName(text string) string {
+	sum := sha256.Sum256([]byte(text))
 	return hex.EncodeToString(sum[:])
 }
 
 // PointerName returns the name of the resource's pointer object.
 func PointerName(resource string) Name {
-	return Name(resourceName(resource) + ".pointer")
+	return Name(hashName(resource) + ".pointer")
 }
 
 // VersionPrefix returns the prefix shared by the names of the resource's versions
 // and by no other object.
 func VersionPrefix(resource string) Name {
-	return Name(resourceName(resource) + ".version.")
+	return Name(hashName(resource) + ".version.")
 }
 
 // versionName returns the name of a version object. The random id distinguishes
@@ -213,10 +209,8 @@ func versionName(w token.Write, id string) Name {
 	return VersionPrefix(w.Resource) + Name(fmt.Sprintf("%016x.%s", uint64(w.Token), id))
 }
 
-func newID() (string, error) {
+func newID() string {
 	id := make([]byte, idBytes)
-	if _, err := rand.Read(id); err != nil {
-		return "", fmt.Errorf("objectfence: %w", err)
-	}
-	return hex.EncodeToString(id), nil
+	_, _ = rand.Read(id) // never fails
+	return hex.EncodeToString(id)
 }

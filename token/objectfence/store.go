@@ -1,13 +1,13 @@
 package objectfence
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"strings"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -57,7 +57,7 @@ type Object struct {
 // concurrent use by multiple goroutines and processes. Package storetest tests an
 // implementation.
 //
-// The guard accesses pointers with Get and PutIf, and versions with Open and
+// The guard accesses pointers and receipts with Get and PutIf, and versions with Open and
 // Upload. A missing bucket is an error other than [ErrNotFound].
 type Store interface {
 	// Get returns a complete, durable object that is at least as new as the last
@@ -100,144 +100,27 @@ var (
 	ErrPreconditionFailed = errors.New("objectfence: precondition failed")
 	// ErrRejected reports that the store rejected a request for another reason, such
 	// as missing permissions. Nothing was written.
-	ErrRejected = errors.New("objectfence: request rejected by store")
+	ErrRejected = guard.NewNotApplied("objectfence: request rejected by store")
 	// ErrETag reports that a response lacks a valid strong ETag.
 	ErrETag = errors.New("objectfence: no strong ETag")
 	// ErrTooLarge reports that [MaxObjectBytes], [MaxValueBytes] or
 	// [MaxPointerBytes] was exceeded. Nothing was written.
-	ErrTooLarge = errors.New("objectfence: too large")
+	ErrTooLarge = guard.NewNotApplied("objectfence: too large")
 )
 
 var (
-	// ErrNoConditionalWrites reports that a store cannot be used for fencing. [Check]
-	// returns it if the store ignores preconditions. Check and every write return it
-	// if the store keeps failing a precondition that holds. A conflict (409) that lasts
-	// for seconds looks the same, so a write's error also wraps [token.ErrUnknownOutcome].
+	// ErrNoConditionalWrites reports that a store cannot be used for fencing. [Check] and a guard's
+	// writes return it if the store ignores preconditions, or keeps failing one that holds. A
+	// conflict (409) that lasts for seconds looks the same, so a write's error may also wrap
+	// [token.ErrUnknownOutcome].
 	ErrNoConditionalWrites = errors.New("objectfence: store does not support conditional writes")
 	// ErrUploadDeleted is returned by [Guard.Put] if [Guard.DeleteUnreferenced]
 	// deleted its upload as abandoned. The resource is unchanged.
-	ErrUploadDeleted = errors.New("objectfence: upload deleted before it was committed")
-	// ErrFormat reports an unsupported pointer format version.
+	ErrUploadDeleted = guard.NewNotApplied("objectfence: upload deleted before it was committed")
+	// ErrFormat reports an unsupported format version of a pointer or receipt.
 	ErrFormat = errors.New("objectfence: unknown format")
-	// ErrCorrupt reports an invalid pointer, or a missing or altered version. Writes
-	// to the resource fail until it is repaired, because guessing the fence could
-	// accept a stale writer.
+	// ErrCorrupt reports an invalid pointer or receipt, or a missing or altered version. Writes
+	// that need the object fail until it is repaired, because a guess could accept a stale writer
+	// or repeat a write.
 	ErrCorrupt = errors.New("objectfence: corrupt object")
 )
-
-// CheckName is the object that [Check] writes and leaves in the store.
-const CheckName Name = "check"
-
-// Check verifies that store accepts a write exactly if its precondition holds, and returns
-// [ErrNoConditionalWrites] if it does not. Call it at startup: a server or proxy
-// that ignores If-Match reports success while accepting stale writes.
-//
-// It costs one Get and five PutIf calls, and one more of each on first use. While
-// concurrent checks change the object, it retries until ctx is done. If its writes fail
-// otherwise, as on an overloaded server, it makes 24 attempts, with pauses of about 2 seconds
-// in total.
-func Check(ctx context.Context, store Store) error {
-	if store == nil {
-		return fmt.Errorf("%w: store is nil", token.ErrInvalid)
-	}
-	// Ceph 16 fails every If-Match with a quoted ETag. If Check took each failure for a concurrent
-	// check, it would retry forever. A limit on all conflicts would instead fail Check when many
-	// processes start together. But their checks change the object, so only conflicts on the same
-	// content count. One of those is not enough, because S3 also reports a conflict with a write
-	// that is still in progress, and may fail.
-	var content []byte
-	conflicts := 0 // on content
-	failures := 0
-	for try := 0; ; try++ {
-		current, err := readOrCreateCheckObject(ctx, store)
-		if err == nil {
-			err = checkPreconditions(ctx, store, current.ETag)
-		}
-		switch {
-		case errors.Is(err, errWriteFailed):
-			failures++
-		case !errors.Is(err, ErrPreconditionFailed):
-			return err
-		case bytes.Equal(current.Body, content):
-			conflicts++
-		default:
-			content = current.Body
-			conflicts = 1
-		}
-		if failures == maxAttempts || conflicts == maxAttempts {
-			return exhausted(err)
-		}
-		if pauseErr := backoff(ctx, try); pauseErr != nil {
-			return fmt.Errorf("%w (then: %w)", err, pauseErr)
-		}
-	}
-}
-
-// errWriteFailed marks an error of PutIf after which a retry may succeed.
-var errWriteFailed = errors.New("write failed")
-
-// putUnique writes a random body, which yields a new ETag.
-func putUnique(ctx context.Context, store Store, name Name, match ETag) error {
-	id, err := newID()
-	if err != nil {
-		return err
-	}
-	_, err = store.PutIf(ctx, name, []byte(id+"\n"), match)
-	if err != nil && !isRejection(err) && !errors.Is(err, ErrPreconditionFailed) {
-		return fmt.Errorf("%w: %w", errWriteFailed, err)
-	}
-	return err
-}
-
-// readOrCreateCheckObject returns the object CheckName. It returns ErrPreconditionFailed if a
-// concurrent check has just created that.
-func readOrCreateCheckObject(ctx context.Context, store Store) (Object, error) {
-	// Read first, because some servers create a mistyped bucket on the first write.
-	object, err := store.Get(ctx, CheckName)
-	if errors.Is(err, ErrNotFound) {
-		if err := putUnique(ctx, store, CheckName, Absent); err != nil {
-			return Object{}, fmt.Errorf("check: create: %w", err)
-		}
-		object, err = store.Get(ctx, CheckName)
-	}
-	if err != nil {
-		return Object{}, fmt.Errorf("check: %w", err)
-	}
-	return object, nil
-}
-
-// checkPreconditions makes four writes that must fail, and one that must succeed. etag is that of
-// the object CheckName. It returns ErrPreconditionFailed if a concurrent check has replaced that.
-func checkPreconditions(ctx context.Context, store Store, etag ETag) error {
-	mustFail := func(desc string, name Name, match ETag) error {
-		err := putUnique(ctx, store, name, match)
-		switch {
-		case err == nil:
-			return fmt.Errorf("%w: %s succeeded", ErrNoConditionalWrites, desc)
-		case !errors.Is(err, ErrPreconditionFailed):
-			return fmt.Errorf("check: %s: %w", desc, err)
-		}
-		return nil
-	}
-	if err := mustFail("duplicate create", CheckName, Absent); err != nil {
-		return err
-	}
-	id, err := newID()
-	if err != nil {
-		return err
-	}
-	if err := mustFail("replace with wrong ETag", CheckName, ETag(`"`+id+`"`)); err != nil {
-		return err
-	}
-	missing := CheckName + Name("."+id)
-	if err := mustFail("replace of a missing object", missing, etag); err != nil {
-		if errors.Is(err, ErrNoConditionalWrites) {
-			err = errors.Join(err, store.Remove(ctx, missing))
-		}
-		return err
-	}
-	if err := putUnique(ctx, store, CheckName, etag); err != nil {
-		return fmt.Errorf("check: replace: %w", err)
-	}
-	return mustFail("replace with outdated ETag", CheckName, etag)
-}

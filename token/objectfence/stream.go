@@ -12,7 +12,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -28,29 +27,30 @@ var errNeedsUpload = errors.New("no pending version")
 // the token and the key both before the upload and when it commits. The upload
 // does not block other writers. Canceling ctx cannot interrupt a blocked body.Read.
 //
-// Put normally costs two reads and two writes. If the pointer changes 32 times
-// during the upload, [Guard.DeleteUnreferenced] may consider the upload abandoned.
-// Put then copies it to a new version, or returns [ErrUploadDeleted] if it is gone.
+// Put normally costs two reads and two writes. An idempotency key adds two reads, and one write once
+// the pointer is full of receipts. If the pointer changes 32 times during the upload,
+// [Guard.DeleteUnreferenced] may consider the upload abandoned. Put then copies it to a new version,
+// or returns [ErrUploadDeleted] if it is gone.
 // Its other errors are those of [Guard.Do] and of body.
 func (g *Guard) Put(ctx context.Context, lease token.Lease, body io.Reader) (receipt token.Receipt, err error) {
-	w, err := guard.SingleWrite(lease)
+	w, err := writeOf(lease)
 	if err != nil {
 		return token.Receipt{}, err
 	}
 	if body == nil {
 		return token.Receipt{}, fmt.Errorf("%w: nil body for resource %.64q", token.ErrInvalid, w.Resource)
 	}
-	id, err := newID()
-	if err != nil {
-		return token.Receipt{}, err
-	}
+	id := newID()
 	var v version // zero until the first upload
 	for {
 		var name Name
 		err := g.updatePointerWithID(ctx, w.Resource, id, func(cur state) (*pointer, error) {
-			var found bool
-			receipt, found = cur.receipt(w.IdempotencyKey)
+			recorded, found, err := g.findReceipt(ctx, cur.pointer, w.IdempotencyKey)
+			if err != nil {
+				return nil, err
+			}
 			if found {
+				receipt = recorded
 				return raise(cur, w), nil
 			}
 			if err := w.CheckFence(cur.Token); err != nil {

@@ -100,7 +100,7 @@ func TestCheck_DetectsBrokenStores(t *testing.T) {
 		for range 2 {
 			require.ErrorIs(t, objectfence.Check(t.Context(), store), objectfence.ErrNoConditionalWrites, bug)
 		}
-		require.Len(t, store.objects, 1, "only the check object remains")
+		require.Empty(t, store.objects)
 	}
 }
 

@@ -1,0 +1,116 @@
+package objectfence
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/palisade-go/palisade/token"
+)
+
+// CheckName begins the names of the temporary objects that [Check] writes.
+const CheckName Name = "check"
+
+// Check verifies that store accepts a write exactly if its precondition holds, and returns
+// [ErrNoConditionalWrites] if it does not. A server or proxy that ignores If-Match would report
+// success while accepting stale writes. A [Guard] runs Check before its first write. Call it at
+// startup too, so that such a store stops a rollout.
+//
+// Check works on an object of its own, so concurrent checks do not delay each other. It costs two
+// Gets, six PutIf calls and one Remove. If a write fails, as on an overloaded server, Check makes up
+// to 24 attempts at that write, with pauses of about 2 seconds in total.
+//
+// If ctx ends or the store refuses the Remove, an object of 33 bytes remains. It may be deleted.
+func Check(ctx context.Context, store Store) error {
+	if store == nil {
+		return fmt.Errorf("%w: store is nil", token.ErrInvalid)
+	}
+	if err := checkPreconditions(ctx, store); err != nil {
+		return fmt.Errorf("check of the store: %w", err)
+	}
+	return nil
+}
+
+// checkStore runs Check unless the store has passed it. A failure is not remembered, because it may
+// be an outage.
+func (g *Guard) checkStore(ctx context.Context) error {
+	if g.checked.Load() {
+		return nil
+	}
+	// Concurrent first writes wait for one check.
+	const checkLock = "" // not the name of a resource
+	unlock, err := g.locks.Lock(ctx, checkLock)
+	if err != nil {
+		return contextError(ctx)
+	}
+	defer unlock()
+	if g.checked.Load() {
+		return nil
+	}
+	if err := Check(ctx, g.store); err != nil {
+		return err
+	}
+	g.checked.Store(true)
+	return nil
+}
+
+// checkPreconditions makes two writes that must succeed, and four that must fail. Each has a random
+// body, which yields a new ETag.
+func checkPreconditions(ctx context.Context, store Store) error {
+	name := newCheckName()
+	// Read first, because some servers create a mistyped bucket on the first write.
+	if _, err := store.Get(ctx, name); err != nil && !errors.Is(err, ErrNotFound) {
+		return err
+	}
+	if err := putOnce(ctx, store, name, newCheckBody(), Absent); err != nil {
+		return fmt.Errorf("create: %w", err)
+	}
+	defer removeCheckObject(ctx, store, name)
+	created, err := store.Get(ctx, name)
+	if err != nil {
+		return err
+	}
+
+	mustFail := func(desc string, target func() Name, match ETag) error {
+		return retry(ctx, func() (done bool, err error) {
+			written := target()
+			_, err = store.PutIf(ctx, written, newCheckBody(), match)
+			switch {
+			case err == nil:
+				removeCheckObject(ctx, store, written)
+				return true, fmt.Errorf("%w: %s succeeded", ErrNoConditionalWrites, desc)
+			case errors.Is(err, ErrPreconditionFailed):
+				return true, nil
+			}
+			return isRejection(ctx, err), fmt.Errorf("%s: %w", desc, err)
+		})
+	}
+	existing := func() Name { return name }
+	if err := mustFail("duplicate create", existing, Absent); err != nil {
+		return err
+	}
+	if err := mustFail("replace with wrong ETag", existing, ETag(`"`+newID()+`"`)); err != nil {
+		return err
+	}
+	// Each attempt needs a new name. If a faulty store created the object and its response was lost,
+	// a second attempt on that object would fail its precondition, and the store would pass.
+	if err := mustFail("replace of a missing object", newCheckName, created.ETag); err != nil {
+		return err
+	}
+	if err := putOnce(ctx, store, name, newCheckBody(), created.ETag); err != nil {
+		return fmt.Errorf("replace: %w", err)
+	}
+	return mustFail("replace with outdated ETag", existing, created.ETag)
+}
+
+func newCheckName() Name { return CheckName + Name("."+newID()) }
+
+func newCheckBody() []byte { return []byte(newID() + "\n") }
+
+// removeCheckObject ignores a failure, because a writer needs no right to delete.
+func removeCheckObject(ctx context.Context, store Store, name Name) {
+	_ = retry(ctx, func() (done bool, err error) {
+		err = store.Remove(ctx, name)
+		return err == nil || isRejection(ctx, err), err
+	})
+}

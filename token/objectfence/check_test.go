@@ -1,0 +1,165 @@
+package objectfence
+
+import (
+	"context"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/token"
+)
+
+// putStore replaces the PutIf of a store.
+type putStore struct {
+	Store
+	putIf func(ctx context.Context, name Name, body []byte, match ETag) (ETag, error)
+}
+
+func (s putStore) PutIf(ctx context.Context, name Name, body []byte, match ETag) (ETag, error) {
+	return s.putIf(ctx, name, body, match)
+}
+
+func newUncheckedGuard(t *testing.T, store Store) *Guard {
+	g, err := New(Config{Store: store})
+	require.NoError(t, err)
+	return g
+}
+
+func TestGuard_ChecksStoreBeforeFirstWrite(t *testing.T) {
+	ctx := t.Context()
+	store := newMemStore()
+	g := newUncheckedGuard(t, putStore{store, func(ctx context.Context, name Name, body []byte, _ ETag) (ETag, error) {
+		current, _ := store.Get(ctx, name)
+		return store.PutIf(ctx, name, body, current.ETag) // ignores the condition
+	}})
+	w := token.Write{Resource: "r", Token: 5}
+	_, doErr := g.Do(ctx, w, put("text"))
+	_, putErr := g.Put(ctx, w, strings.NewReader("text"))
+	_, deleteErr := g.DeleteUnreferenced(ctx, "r")
+	resetErr := g.ResetFence(ctx, token.Reset{Resource: "r", From: 5, To: 4})
+	for _, err := range []error{doErr, putErr, deleteErr, resetErr, g.Accept(ctx, w)} {
+		require.ErrorIs(t, err, ErrNoConditionalWrites)
+	}
+	require.Empty(t, store.names(""))
+}
+
+func TestGuard_RemembersOnlySuccessfulCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		store := newMemStore()
+		overwrite(t, store, 5, 1)
+		readOnly := true
+		var checkPuts atomic.Int32
+		g := newUncheckedGuard(t, putStore{store, func(ctx context.Context, name Name, body []byte, match ETag) (ETag, error) {
+			if readOnly {
+				return Absent, ErrRejected
+			}
+			if strings.HasPrefix(string(name), string(CheckName)) {
+				checkPuts.Add(1)
+				time.Sleep(time.Second) // lets the other writers arrive
+			}
+			return store.PutIf(ctx, name, body, match)
+		}})
+		require.Equal(t, "other", contentOf(t, g, "r"), "a read needs no check")
+		require.ErrorIs(t, g.Accept(ctx, token.Write{Resource: "r", Token: 6}), ErrRejected)
+
+		readOnly = false
+		var wg sync.WaitGroup
+		for _, resource := range []string{"a", "b", "c"} {
+			wg.Go(func() { assert.NoError(t, g.Accept(ctx, token.Write{Resource: resource, Token: 6})) })
+		}
+		wg.Wait()
+		require.EqualValues(t, 6, checkPuts.Load(), "the writes of one check")
+	})
+}
+
+func TestCheck_ManyProcessesOnSlowStore(t *testing.T) {
+	const processes, latency = 200, 100 * time.Millisecond
+	synctest.Test(t, func(t *testing.T) {
+		store := newMemStore()
+		slow := refusingStore{store, func(ETag) error {
+			time.Sleep(latency)
+			return nil
+		}}
+		start := time.Now()
+		var wg sync.WaitGroup
+		for range processes {
+			wg.Go(func() { assert.NoError(t, Check(t.Context(), slow)) })
+		}
+		wg.Wait()
+		require.Equal(t, 6*latency, time.Since(start))
+		require.Empty(t, store.names(""))
+	})
+}
+
+// throttledStore allows one write or removal a second for each object, as Cloudflare R2 does for
+// writes. A failed precondition counts too.
+type throttledStore struct {
+	Store
+	last map[Name]time.Time
+}
+
+func (s throttledStore) admit(name Name) error {
+	if time.Since(s.last[name]) < time.Second {
+		return errSlowDown
+	}
+	s.last[name] = time.Now()
+	return nil
+}
+
+func (s throttledStore) PutIf(ctx context.Context, name Name, body []byte, match ETag) (ETag, error) {
+	if err := s.admit(name); err != nil {
+		return Absent, err
+	}
+	return s.Store.PutIf(ctx, name, body, match)
+}
+
+func (s throttledStore) Remove(ctx context.Context, name Name) error {
+	if err := s.admit(name); err != nil {
+		return err
+	}
+	return s.Store.Remove(ctx, name)
+}
+
+func TestCheck_OneWritePerSecond(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := newMemStore()
+		start := time.Now()
+		require.NoError(t, Check(t.Context(), throttledStore{store, make(map[Name]time.Time)}))
+		require.Less(t, time.Since(start), 7*time.Second)
+		require.Empty(t, store.names(""))
+	})
+}
+
+func TestCheck_LostResponse(t *testing.T) {
+	for lost := 1; lost <= 6; lost++ {
+		for _, createsMissing := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				store := newMemStore()
+				puts := 0
+				err := Check(t.Context(), putStore{store, func(ctx context.Context, name Name, body []byte, match ETag) (ETag, error) {
+					if _, err := store.Get(ctx, name); err != nil && createsMissing {
+						match = Absent
+					}
+					etag, err := store.PutIf(ctx, name, body, match)
+					puts++
+					if puts == lost {
+						return Absent, errLost
+					}
+					return etag, err
+				}})
+				if createsMissing {
+					require.ErrorIs(t, err, ErrNoConditionalWrites, lost)
+				} else {
+					require.NoError(t, err, lost)
+				}
+			})
+		}
+	}
+}
