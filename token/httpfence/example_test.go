@@ -51,39 +51,39 @@ func Example() {
 	})))
 	defer server.Close()
 
-	add := func(lease httpfence.Lease, line string) {
+	add := func(lease httpfence.Lease, line string) error {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		req, err := http.NewRequestWithContext(ctx, http.MethodPost, server.URL+"/documents/7", strings.NewReader(line))
 		if err != nil {
-			log.Fatal(err)
+			return err
 		}
 		client := &http.Client{Transport: &httpfence.Transport{Lease: lease}}
 		resp, err := client.Do(req)
 		if err != nil {
-			log.Fatal(err) // after token.ErrUnknownOutcome, the line may have been added
+			return err
 		}
 		defer resp.Body.Close()
-		var stale *token.StaleError
-		if err := httpfence.Error(resp); errors.As(err, &stale) {
-			fmt.Println("stale:", stale.Given, "after", stale.Highest)
-			return
-		} else if err != nil {
-			log.Fatal(err)
+		if err := httpfence.Error(resp); err != nil {
+			return err // the guard rejected the request
 		}
-		if resp.StatusCode != http.StatusOK {
-			log.Fatal(resp.Status) // the handler's own error
+		if resp.StatusCode >= 300 {
+			return errors.New(resp.Status)
 		}
-		accepted, err := httpfence.TokenOf(resp)
-		if err != nil {
-			log.Fatal(err)
-		}
-		text, _ := io.ReadAll(resp.Body)
-		fmt.Printf("token %s: %s\n", accepted, text)
+		text, err := io.ReadAll(resp.Body)
+		fmt.Printf("token %s: %s\n", lease.Token(), text)
+		return err
 	}
-	add(held(33), "one")
-	add(held(34), "two")
-	add(held(33), "three") // stale holder
+	if err := add(held(33), "one"); err != nil {
+		log.Fatal(err) // after token.ErrUnknownOutcome, the line may have been added
+	}
+	if err := add(held(34), "two"); err != nil {
+		log.Fatal(err)
+	}
+	var stale *token.StaleError
+	if err := add(held(33), "three"); errors.As(err, &stale) {
+		fmt.Println("stale:", stale.Given, "after", stale.Highest)
+	}
 	http.DefaultTransport.(*http.Transport).CloseIdleConnections()
 	// Output:
 	// token 33: one;

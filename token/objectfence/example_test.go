@@ -12,6 +12,11 @@ import (
 	"github.com/palisade-go/palisade/token/objectfence"
 )
 
+// heldLease stands for a *coordinator.Lease, whose context is canceled when the lease ends.
+type heldLease struct{ token.Write }
+
+func (heldLease) Context() context.Context { return context.Background() }
+
 // The guard rejects a stale holder and deduplicates a repeated operation.
 func Example() {
 	store := newTestStore() // in a real program, from s3store.New
@@ -20,17 +25,17 @@ func Example() {
 		log.Fatal(err)
 	}
 
-	report := func(lease token.Lease, day token.IdempotencyKey, line string) {
+	report := func(lease heldLease, day token.IdempotencyKey, line string) {
 		once := token.WithIdempotencyKey(lease, day)
-		receipt, err := guard.Do(context.Background(), once, func(_ context.Context, old []byte) (objectfence.Update, error) {
+		receipt, err := guard.Do(lease.Context(), once, func(_ context.Context, old []byte) (objectfence.Update, error) {
 			body := append(old, line...)
 			return objectfence.Update{Body: body, Value: fmt.Appendf(nil, "%d bytes", len(body))}, nil
 		})
 		fmt.Printf("%s, token %s, replayed %t, error %v\n", receipt.Value, receipt.Token, receipt.Replayed, err)
 	}
 	// In a real program, these are the leases that Acquire returns for the key "report".
-	first := token.Write{Resource: "report", Token: 33}
-	second := token.Write{Resource: "report", Token: 34}
+	first := heldLease{token.Write{Resource: "report", Token: 33}}
+	second := heldLease{token.Write{Resource: "report", Token: 34}}
 	report(first, "monday", "one\n")
 	report(second, "tuesday", "two\n")
 	report(first, "wednesday", "late\n")

@@ -52,7 +52,11 @@ func replaceReport(ctx context.Context, bucket string, lease token.Lease) error 
 	if err != nil {
 		return err
 	}
-	log.Printf("wrote content with SHA-256 %s; deleted %d old versions", receipt.Value, deleted)
+	pruned, err := guard.PruneReceipts(ctx, "report", 90*24*time.Hour)
+	if err != nil {
+		return err
+	}
+	log.Printf("wrote content with SHA-256 %s; deleted %d old versions and %d receipts", receipt.Value, deleted, pruned)
 
 	r, err := guard.Open(ctx, "report")
 	if err != nil {
