@@ -129,6 +129,7 @@ func TestHandler_PanicKeepsFenceAndUnlocks(t *testing.T) {
 func TestHandler_StalledClientReleasesLock(t *testing.T) {
 	testutil.Integration(t)
 	s := serve(t, httpfence.Config{HandlerTimeout: 10 * time.Millisecond}, func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader(http.StatusOK) // even if the short timeout has passed
 		if r.Header.Get(httpfence.TokenHeader) == "5" {
 			_, _ = io.WriteString(w, strings.Repeat("x", 8<<20))
 		}
