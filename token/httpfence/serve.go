@@ -227,8 +227,9 @@ func (x *exchange) run(ctx context.Context, r *http.Request, t token.Token, body
 	x.next.ServeHTTP(stream, r)
 	returned = true
 
-	// A handler that gives up often just returns, and the server would report that with 200. Compare
-	// the time, because a connection that has the same deadline can fail before ctx is done.
+	// A handler that gives up often just returns, and the server would report that with 200.
+	// Compare the time, because a connection that has the same deadline can fail before ctx is
+	// done.
 	timedOut := !time.Now().Before(deadline)
 	if !stream.wrote && (timedOut || ctx.Err() != nil) {
 		// Send no body. In Gin, it would follow one that the handler has sent past the guard.

@@ -17,8 +17,8 @@ const CheckName Name = "check"
 // startup too, so that such a store stops a rollout.
 //
 // Check works on an object of its own, so concurrent checks do not delay each other. It costs two
-// Gets, six PutIf calls and one Remove. If a write fails, as on an overloaded server, Check makes up
-// to 24 attempts at that write, with pauses of about 2 seconds in total.
+// Gets, six PutIf calls and one Remove. If a write fails, as on an overloaded server, Check makes
+// up to 24 attempts at that write, with pauses of about 2 seconds in total.
 //
 // If ctx ends or the store refuses the Remove, an object of 33 bytes remains. It may be deleted.
 func Check(ctx context.Context, store Store) error {
@@ -92,8 +92,8 @@ func checkPreconditions(ctx context.Context, store Store) error {
 	if err := mustFail("replace with wrong ETag", existing, ETag(`"`+newID()+`"`)); err != nil {
 		return err
 	}
-	// Each attempt needs a new name. If a faulty store created the object and its response was lost,
-	// a second attempt on that object would fail its precondition, and the store would pass.
+	// Each attempt needs a new name. If a faulty store created the object and its response was
+	// lost, a second attempt on that object would fail its precondition, and the store would pass.
 	if err := mustFail("replace of a missing object", newCheckName, created.ETag); err != nil {
 		return err
 	}

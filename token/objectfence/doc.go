@@ -20,8 +20,8 @@
 // # Limitations
 //
 // Old versions accumulate until [Guard.DeleteUnreferenced] is called, and receipts until
-// [Guard.PruneReceipts] is. Fences are not pruned: each resource keeps one pointer beside its current
-// version. The pointer holds at most [Config.MaxIdempotencyKeys] receipts and 32 swap IDs.
+// [Guard.PruneReceipts] is. Fences are not pruned: each resource keeps one pointer beside its
+// current version. The pointer holds at most [Config.MaxIdempotencyKeys] receipts and 32 swap IDs.
 //
 // A guard refuses to write to a store that fails [Check]. It cannot detect a server that ignores
 // conditions only at times, or reads that are served from a stale cache.
@@ -53,6 +53,6 @@
 //	operations  id, token and base64 value, oldest first; omitted if empty
 //	moves       the IDs of the last 32 swaps, oldest first
 //
-// A receipt object is JSON with the fields of an operation, the format 1, and in "archived" the time
-// at which it left the pointer (RFC 3339).
+// A receipt object is JSON with the fields of an operation, the format 1, and in "archived" the
+// time at which it left the pointer (RFC 3339).
 package objectfence

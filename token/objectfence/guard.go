@@ -43,7 +43,8 @@ type Config struct {
 // pointer has no room for a [token.Fingerprint], so a write with one is invalid too.
 //
 // Until the store has passed [Check] once for this guard, each call that may change a pointer runs
-// Check first, and returns its error. So reuse a guard. One that only reads needs no right to write.
+// Check first, and returns its error. So reuse a guard. One that only reads needs no right to
+// write.
 type Guard struct {
 	store   Store
 	maxKeys int
@@ -104,8 +105,8 @@ func (g *Guard) Accept(ctx context.Context, lease token.Lease) error {
 }
 
 // ResetFence lowers the fence of r.Resource from r.From to r.To. See [token.Reset] for when and
-// how to do that safely. It keeps the content and the receipts, but lowers the tokens of those in the
-// pointer to at most r.To. A concurrent write may return [token.ErrUnknownOutcome].
+// how to do that safely. It keeps the content and the receipts, but lowers the tokens of those in
+// the pointer to at most r.To. A concurrent write may return [token.ErrUnknownOutcome].
 //
 // It returns [token.ErrFenceChanged] if the fence is another one, and [token.ErrInvalid] if r is
 // invalid. Otherwise it blocks and fails like [Guard.Accept], and can be retried.

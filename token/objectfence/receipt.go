@@ -112,10 +112,10 @@ func (g *Guard) archiveDropped(ctx context.Context, cur, next pointer) error {
 	return nil
 }
 
-// PruneReceipts deletes the receipts of resource that left its pointer more than age ago. It returns
-// the number deleted, even if it fails. Receipts accumulate until they are pruned, and the newest
-// [Config.MaxIdempotencyKeys] are always kept. It needs no lease and may run at any time in any
-// process.
+// PruneReceipts deletes the receipts of resource that left its pointer more than age ago. It
+// returns the number deleted, even if it fails. Receipts accumulate until they are pruned, and the
+// newest [Config.MaxIdempotencyKeys] are always kept. It needs no lease and may run at any time in
+// any process.
 //
 // A retry of a pruned operation is applied again unless its token is stale, so age must exceed the
 // longest retry period plus the difference between the clocks of this process and the writers. An

@@ -27,11 +27,11 @@ var errNeedsUpload = errors.New("no pending version")
 // the token and the key both before the upload and when it commits. The upload
 // does not block other writers. Canceling ctx cannot interrupt a blocked body.Read.
 //
-// Put normally costs two reads and two writes. An idempotency key adds two reads, and one write once
-// the pointer is full of receipts. If the pointer changes 32 times during the upload,
-// [Guard.DeleteUnreferenced] may consider the upload abandoned. Put then copies it to a new version,
-// or returns [ErrUploadDeleted] if it is gone.
-// Its other errors are those of [Guard.Do] and of body.
+// Put normally costs two reads and two writes. An idempotency key adds two reads, and one write
+// once the pointer is full of receipts. If the pointer changes 32 times during the upload,
+// [Guard.DeleteUnreferenced] may consider the upload abandoned. Put then copies it to a new
+// version, or returns [ErrUploadDeleted] if it is gone. Its other errors are those of [Guard.Do]
+// and of body.
 func (g *Guard) Put(ctx context.Context, lease token.Lease, body io.Reader) (receipt token.Receipt, err error) {
 	w, err := writeOf(lease)
 	if err != nil {
