@@ -27,6 +27,14 @@ type adminHolder = bridge.AdminHolder
 // Elections implements bridge.Admin.
 func (a adminCalls) Elections() *bridge.Elections { return &a.c.elections }
 
+// Partitions implements bridge.Admin.
+func (a adminCalls) Partitions() *bridge.Partitions { return &a.c.partitions }
+
+// UntilShutdown implements bridge.Admin.
+func (a adminCalls) UntilShutdown(ctx context.Context) (context.Context, context.CancelFunc) {
+	return a.c.untilShutdown(ctx)
+}
+
 // IsCancellation implements bridge.Admin.
 func (adminCalls) IsCancellation(ctx context.Context, err error) bool {
 	return isCancellation(ctx, err)

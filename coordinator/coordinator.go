@@ -50,6 +50,7 @@ type Coordinator struct {
 	dedup    dedupTable
 
 	elections    bridge.Elections
+	partitions   bridge.Partitions
 	longWaitLogs *rate.Limiter // see call.logLongWait
 
 	configuredElection time.Duration // bridge.Member.ElectionTimeout, or 0 on a client

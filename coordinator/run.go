@@ -39,9 +39,8 @@ func (c *Coordinator) Run(ctx context.Context, work func(context.Context, *Coord
 	if ctx == nil || work == nil {
 		return &Error{"Run", "", OutcomeNotApplied, fmt.Errorf("%w: context or function is nil", ErrInvalid)}
 	}
-	working, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	context.AfterFunc(c.accepting, func() { cancel(c.closedErr()) })
+	working, cancel := c.untilShutdown(ctx)
+	defer cancel()
 	stopWatching := context.AfterFunc(ctx, c.beginHandover)
 	defer stopWatching()
 
@@ -49,7 +48,7 @@ func (c *Coordinator) Run(ctx context.Context, work func(context.Context, *Coord
 	if isCancellation(working, workErr) {
 		workErr = nil
 	}
-	cancel(nil)
+	cancel()
 
 	limit := defaultHandoverWait
 	if ctx.Err() != nil {
@@ -60,6 +59,17 @@ func (c *Coordinator) Run(ctx context.Context, work func(context.Context, *Coord
 		return errors.Join(&Error{"Run", "", OutcomeApplied, fatal}, workErr, closeErr)
 	}
 	return errors.Join(workErr, closeErr)
+}
+
+// untilShutdown returns a copy of ctx that is also canceled when Done is closed, with an ErrClosed
+// as its cause.
+func (c *Coordinator) untilShutdown(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(c.accepting, func() { cancel(c.closedErr()) })
+	return ctx, func() {
+		stop()
+		cancel(nil)
+	}
 }
 
 // isCancellation reports whether err says only that ctx has ended.

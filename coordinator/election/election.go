@@ -148,18 +148,10 @@ func (e *Election) Run(ctx context.Context, value string, lead func(context.Cont
 	}
 	defer e.end(nil)
 
-	// Shutdown waits for held leases, so it would never finish unless lead is stopped.
-	running, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-	go func() {
-		select {
-		case <-e.c.Done():
-			stop(coordinator.ErrClosed)
-		case <-running.Done():
-		}
-	}()
-
 	process := bridge.AdminOf(e.c)
+	running, stop := process.UntilShutdown(ctx)
+	defer stop()
+
 	candidate := process.Elections().Add(e.key)
 	defer process.Elections().Remove(candidate)
 

@@ -320,7 +320,11 @@ var (
 	replicaStalled = desc("replica_stalled", "Whether a voter that does not keep up is stalled (1) or catching up (0).", "group", "member")
 
 	leading    = desc("election_leading", "Elections that this process leads; 0 on a standby. The key is empty unless NormalizeKey is set.", "key")
-	staleTerms = desc("election_stale_terms_total", "Terms that Election.Run ended because the leader's fencing token was stale.")
+	staleTerms = desc("election_stale_terms_total", "Terms of a leader or a partition's owner that ended because their fencing token was stale.")
+
+	partitionsOwned   = desc("partitions_owned", "Partitions that this process owns, in all sets.")
+	partitionMoves    = desc("partition_moves_total", "Partitions that this process has taken.")
+	partitionFailures = desc("partition_failures_total", "Calls of a partition's work that failed, returned early or lost their lease.")
 
 	certExpiry   = desc("certificate_expiry_timestamp_seconds", "Earliest expiry in this process's certificate chain, in Unix time.")
 	certRotateBy = desc("certificate_rotate_by_timestamp_seconds", "Unix time after which rotation of the certificate or a CA is overdue.")
@@ -332,7 +336,7 @@ var (
 		isClient, isSpare, available, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
 		repairEnabled, repairs, warnings,
-		leading, staleTerms,
+		leading, staleTerms, partitionsOwned, partitionMoves, partitionFailures,
 		certExpiry, certRotateBy, rootsExpiry,
 	}
 )
@@ -357,6 +361,10 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	total(requeues, status.Requeues)
 	total(switches, status.MemberSwitches)
 	total(droppedLogs, status.DroppedLogRecords)
+	partitions := bridge.AdminOf(s.node).Partitions()
+	gauge(partitionsOwned, float64(partitions.Owned.Load()))
+	total(partitionMoves, partitions.Moves.Load())
+	total(partitionFailures, partitions.Failures.Load())
 	total(staleTerms, bridge.AdminOf(s.node).Elections().StaleTerms.Load())
 	for label, n := range s.electionsLed() {
 		gauge(leading, n, label)

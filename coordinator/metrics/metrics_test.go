@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,6 +25,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/metrics"
+	"github.com/palisade-go/palisade/coordinator/partition"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/token"
@@ -262,6 +264,33 @@ func TestMetrics_Client(t *testing.T) {
 			"is_client": 0, "connected_clients": 1, "group_active_sessions " + group: 1, "group_relayed " + group: 0,
 		})
 		require.Positive(t, values["group_open_sessions "+group])
+	})
+}
+
+func TestMetrics_Partitions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, members := newCluster(t, 1)
+		ctx, cancel := context.WithCancel(t.Context())
+		var failed atomic.Bool
+		returned := harness.Go(func() error {
+			set := partition.New(c.Node(1).Coordinator(), "orders", 8)
+			return set.Run(ctx, "", func(ctx context.Context, _ int, _ *coordinator.Lease) error {
+				if !failed.Swap(true) {
+					return token.ErrStale
+				}
+				<-ctx.Done()
+				return nil
+			})
+		})
+		time.Sleep(time.Second)
+		require.Subset(t, scrape(t, members[1]), map[string]float64{
+			"partitions_owned": 8, "partition_moves_total": 8, "partition_failures_total": 1, "election_stale_terms_total": 1,
+		})
+
+		cancel()
+		require.ErrorIs(t, harness.Receive(t, returned), context.Canceled)
+		synctest.Wait()
+		require.Subset(t, scrape(t, members[1]), map[string]float64{"partitions_owned": 0, "partition_failures_total": 1})
 	})
 }
 

@@ -44,7 +44,7 @@ func submatches(pattern, text string) (found []string) {
 
 // Replicas and the scenario files rely on these packages being deterministic.
 func TestProtocolPackages_ArePure(t *testing.T) {
-	pure := []string{"statemachine"}
+	pure := []string{"statemachine", "coordinator/partition/assign.go"}
 	for _, dir := range []string{
 		"callerside/batcher", "callerside/deadlock", "callerside/keepalive", "callerside/session", "catalog",
 		"memberside/admission", "memberside/expiry", "memberside/leadership", "policy",

@@ -49,6 +49,12 @@ type Admin interface {
 	HotKeys() []protocol.HotKey
 	// Elections returns the process's candidates.
 	Elections() *Elections
+	// Partitions returns the process's totals for package partition.
+	Partitions() *Partitions
+	// UntilShutdown returns a copy of ctx that is also canceled, with coordinator.ErrClosed as its
+	// cause, when the Coordinator stops accepting requests. Shutdown waits for held leases, so it
+	// would never finish unless their holders were stopped.
+	UntilShutdown(ctx context.Context) (context.Context, context.CancelFunc)
 	// IsCancellation reports whether err says only that ctx has ended.
 	IsCancellation(ctx context.Context, err error) bool
 	// Redaction returns how the process hides keys, or nil if no observer sets NormalizeKey.

@@ -12,7 +12,8 @@ import (
 // Events would not do for a gauge. If a slow observer missed the end of a term, it would report the
 // process as the leader forever.
 type Elections struct {
-	// StaleTerms counts the terms that Run has ended because of a stale token.
+	// StaleTerms counts the terms that Run has ended because of a stale token. Package partition
+	// adds its leases, which need the same alerts.
 	StaleTerms atomic.Uint64
 
 	candidates sync.Map // set of *Candidate
