@@ -22,9 +22,9 @@ func runClient(ctx context.Context, dir string, seeds []string) error {
 	ctx, commands := runner.Commands(ctx)
 	// All clients have the same configuration: no ID, data directory or port.
 	client, err := coordinator.Connect(ctx, coordinator.ClientConfig{
-		Cluster: clusterName,
+		Cluster: runner.ClusterName,
 		Seeds:   seeds,
-		TLS:     certs.Files(dir, transport.Identity{Client: "worker"}),
+		TLS:     certs.Files(dir, transport.Identity{Client: runner.ClientName}),
 		TTL:     ttl,
 	})
 	if err != nil {

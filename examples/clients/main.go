@@ -19,7 +19,6 @@ import (
 
 	"github.com/palisade-go/palisade/examples/runner"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/transport/certs"
 )
 
 func main() {
@@ -36,7 +35,7 @@ func main() {
 	case *node == 0:
 		err = demo(ctx, os.Stdout)
 	case *node <= runner.Members:
-		err = runMember(ctx, *node, *dir, strings.Split(*addrs, ","))
+		err = runner.RunMember(ctx, *node, *dir, strings.Split(*addrs, ","))
 	default:
 		err = runClient(ctx, *dir, strings.Split(*addrs, ","))
 	}
@@ -54,11 +53,7 @@ func demo(ctx context.Context, out io.Writer) error {
 	victim, survivors := clients[0], clients[1:]
 
 	c.Heading("Three members and twenty clients start")
-	c.Do(func() error {
-		_, err := certs.Ensure(c.Dir, certs.Request{Cluster: clusterName, Member: true, Clients: []string{"worker"}})
-		return err
-	})
-	c.Start(1, 2, 3)
+	c.StartMembers()
 	c.Summarize("20 clients share one certificate, and each holds the lock on one shard", func() {
 		c.Start(clients...)
 		for i, client := range clients {

@@ -40,7 +40,8 @@ func Clients(n int) (nodes []int) {
 	return nodes
 }
 
-func label(node int) string {
+// Label returns the name under which a node appears in the output.
+func Label(node int) string {
 	if node > Members {
 		return fmt.Sprintf("client %d", node-Members)
 	}
@@ -63,7 +64,7 @@ type Cluster struct {
 
 type process struct {
 	cmd    *exec.Cmd
-	stdin  io.Writer
+	stdin  io.WriteCloser
 	stdout *bufio.Scanner
 }
 
@@ -121,7 +122,7 @@ func (c *Cluster) Start(nodes ...int) {
 		timer := time.AfterFunc(readyTimeout, c.cancel)
 		c.Expect(node, "ready")
 		if !timer.Stop() {
-			c.err = fmt.Errorf("%s was not ready after %v", label(node), readyTimeout)
+			c.err = fmt.Errorf("%s was not ready after %v", Label(node), readyTimeout)
 		}
 	}
 }
@@ -152,7 +153,7 @@ func (c *Cluster) start(node int) error {
 // Send writes a command to a node and waits for the reply, as Expect does.
 func (c *Cluster) Send(node int, command, reply string) {
 	c.Do(func() error {
-		fmt.Fprintf(c.out, "%s> %s\n", label(node), command)
+		fmt.Fprintf(c.out, "%s> %s\n", Label(node), command)
 		_, err := fmt.Fprintln(c.procs[node].stdin, command)
 		return err
 	})
@@ -164,7 +165,7 @@ func (c *Cluster) Send(node int, command, reply string) {
 func (c *Cluster) Expect(node int, prefix string) {
 	c.Do(func() error {
 		for lines := c.procs[node].stdout; lines.Scan(); {
-			fmt.Fprintf(c.out, "%s: %s\n", label(node), lines.Text())
+			fmt.Fprintf(c.out, "%s: %s\n", Label(node), lines.Text())
 			if strings.HasPrefix(lines.Text(), prefix) {
 				return nil
 			}
@@ -172,9 +173,20 @@ func (c *Cluster) Expect(node int, prefix string) {
 				break
 			}
 		}
-		return errors.Join(fmt.Errorf("%s did not print %q", label(node), prefix), c.ctx.Err())
+		return errors.Join(fmt.Errorf("%s did not print %q", Label(node), prefix), c.ctx.Err())
 	})
 }
+
+// Stop closes a node's standard input, and waits for the node to exit without an error.
+func (c *Cluster) Stop(node int) {
+	c.Do(func() error {
+		fmt.Fprintf(c.out, "stopping %s\n", Label(node))
+		return errors.Join(c.procs[node].stdin.Close(), c.wait(node))
+	})
+}
+
+// Addrs returns the addresses of the members.
+func (c *Cluster) Addrs() []string { return c.addrs }
 
 // Kill sends SIGKILL to a node and waits for it to exit.
 func (c *Cluster) Kill(node int) {
@@ -187,7 +199,7 @@ func (c *Cluster) Kill(node int) {
 
 func (c *Cluster) signal(node int, sig os.Signal, name string) {
 	c.Do(func() error {
-		fmt.Fprintf(c.out, "sending %s to %s\n", name, label(node))
+		fmt.Fprintf(c.out, "sending %s to %s\n", name, Label(node))
 		return c.procs[node].cmd.Process.Signal(sig)
 	})
 }

@@ -1,4 +1,4 @@
-package main
+package runner
 
 import (
 	"context"
@@ -7,20 +7,32 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/examples/runner"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
 )
 
-const clusterName = "example"
+// The names in the certificates that StartMembers creates.
+const (
+	ClusterName = "example"
+	ClientName  = "worker"
+)
 
-// runMember runs a member until ctx is done or the input ends. Serving clients needs
+// StartMembers creates certificates in Dir, and starts the members, which must call RunMember.
+func (c *Cluster) StartMembers() {
+	c.Do(func() error {
+		_, err := certs.Ensure(c.Dir, certs.Request{Cluster: ClusterName, Member: true, Clients: []string{ClientName}})
+		return err
+	})
+	c.Start(1, 2, 3)
+}
+
+// RunMember runs a member until ctx is done or the input ends. Serving clients needs
 // no extra configuration.
-func runMember(ctx context.Context, id int, dir string, addrs []string) error {
-	ctx, _ = runner.Commands(ctx)
+func RunMember(ctx context.Context, id int, dir string, addrs []string) error {
+	ctx, _ = Commands(ctx)
 	member, err := member.Open(ctx, member.Config{
 		Dir:             filepath.Join(dir, fmt.Sprintf("node-%d", id)),
-		Cluster:         clusterName,
+		Cluster:         ClusterName,
 		Storage:         member.Persistent,
 		Seeds:           addrs,
 		Listen:          addrs[id-1],
