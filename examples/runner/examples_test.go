@@ -50,6 +50,14 @@ func TestClients(t *testing.T) {
 	require.Contains(t, out, "rejected:")
 }
 
+func TestPartitions(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	out := run(t, "../partitions")
+	require.Regexp(t, `(?s)joins.*moves: 3,.*stops.*moves: 3,.*crashes.*moves: 4,`, out)
+	require.Contains(t, out, "none was lost or applied twice")
+}
+
 func TestMembership(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
