@@ -7,16 +7,17 @@ import (
 	"reflect"
 	"regexp"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 )
 
 var (
 	// ErrContended reports that every attempt conflicted with another transaction.
 	// Nothing was written, and the call may be retried.
-	ErrContended = errors.New("sqlfence: contended")
+	ErrContended = guard.NewNotApplied("sqlfence: contended")
 	// ErrCorrupt reports an invalid token or a missing floor in the guard's tables. Nothing was
 	// written.
-	ErrCorrupt = errors.New("sqlfence: corrupt row")
+	ErrCorrupt = guard.NewNotApplied("sqlfence: corrupt row")
 	// ErrTxDone reports that the write function ended the guard's transaction, or ignored an error
 	// that ended it. The guard did not record a receipt, but anything the function committed
 	// remains. From [Fence], it reports that the transaction had ended before the call.
@@ -24,14 +25,14 @@ var (
 	// ErrNotWritten is returned by [RequireRowsAffected] and [UpdateMySQL] if the statement wrote
 	// no row. The database does not say why. The token may be stale, the row may be missing, or
 	// another condition may be false, such as one that allows each lease only one write.
-	ErrNotWritten = errors.New("sqlfence: no row written")
+	ErrNotWritten = guard.NewNotApplied("sqlfence: no row written")
 	// ErrWrongTables reports that a connection does not find the copy of Palisade's tables that its
 	// [Guard] uses. Nothing was written. The error names the schema or database of that copy.
 	//
 	// A Guard remembers that name for as long as it exists. If the database gets another name, as
 	// it can behind an alias of PgBouncer, every write fails until the program restarts or creates
 	// a new Guard.
-	ErrWrongTables = errors.New("sqlfence: wrong tables, so nothing was written")
+	ErrWrongTables = guard.NewNotApplied("sqlfence: wrong tables, so nothing was written")
 	// ErrSchema reports that the tables are newer than [SchemaVersion].
 	ErrSchema = errors.New("sqlfence: unsupported schema")
 )

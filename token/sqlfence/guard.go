@@ -126,7 +126,7 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 		isolation:   c.Isolation,
 		database:    db,
 		maxAttempts: c.MaxAttempts,
-		backoff:     backoff,
+		backoff:     guard.Backoff,
 	}, nil
 }
 

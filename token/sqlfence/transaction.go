@@ -5,11 +5,8 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"time"
 
 	"github.com/palisade-go/palisade/internal/guard"
-	"github.com/palisade-go/palisade/token"
 )
 
 // retryOwnTransaction is like ownTransaction, but retries conflicts.
@@ -58,33 +55,9 @@ func (g *Guard[Tx]) transaction(ctx context.Context, level sql.IsolationLevel, w
 	case errors.Is(err, sql.ErrTxDone):
 		// A goroutine leaked by the write function ended the transaction, and may have
 		// committed it.
-		return fmt.Errorf("%w: %w: %w", token.ErrUnknownOutcome, ErrTxDone, err)
+		return guard.UnknownOutcome(wrapTxDone(err))
 	}
-	return fmt.Errorf("sqlfence: commit: %w: %w", token.ErrUnknownOutcome, err)
-}
-
-const (
-	minBackoff = 2 * time.Millisecond
-	maxBackoff = 250 * time.Millisecond
-)
-
-// backoffLimit returns the longest delay after attempt n, counting from 1.
-func backoffLimit(n int) time.Duration {
-	const maxDoublings = 7 // reaches maxBackoff without overflowing
-	return min(maxBackoff, minBackoff<<min(n-1, maxDoublings))
-}
-
-// backoff sleeps with exponential backoff and full jitter, or until ctx is done. It returns the
-// error of ctx, even if the delay has elapsed too. Another attempt would fail at once, and its
-// error would replace the one that caused the retry.
-func backoff(ctx context.Context, n int) error {
-	timer := time.NewTimer(1 + rand.N(backoffLimit(n)))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
-	return ctx.Err()
+	return fmt.Errorf("sqlfence: commit: %w", guard.UnknownOutcome(err))
 }
 
 // retry calls attempt until it succeeds, fails with an error that is not

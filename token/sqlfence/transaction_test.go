@@ -7,11 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/guard"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -115,6 +114,15 @@ func TestCommit_UnknownOutcome(t *testing.T) {
 			require.Equal(t, []string{"text"}, f.committed.data, name)
 		}
 	}
+}
+
+// A driver may return the cause of the context, which can be the error of another write.
+func TestCommit_UnknownOutcomeIsNotStale(t *testing.T) {
+	f, g := fakeGuard(t, Config{})
+	f.after = failOn(commit, &token.StaleError{Resource: "other", Given: 1, Highest: 2})
+	_, err := g.DoWithReceipt(t.Context(), write(5, ""), writes("text", ""))
+	require.ErrorIs(t, err, token.ErrUnknownOutcome)
+	require.NotErrorIs(t, err, token.ErrStale)
 }
 
 func TestCommit_RejectedIsDefinite(t *testing.T) {
@@ -297,43 +305,12 @@ func TestRetry(t *testing.T) {
 		lost := errors.New("lease lost")
 		g.backoff = func(ctx context.Context, n int) error {
 			cancel(lost)
-			return backoff(ctx, n)
+			return guard.Backoff(ctx, n)
 		}
 		_, err := g.DoWithReceipt(ctx, write(5, ""), writes("text", ""))
 		for _, want := range []error{context.Canceled, lost, stateError("40001")} {
 			require.ErrorIs(t, err, want)
 		}
 		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
-	})
-}
-
-func TestBackoff(t *testing.T) {
-	var limits []time.Duration
-	for n := 1; n <= 9; n++ {
-		limits = append(limits, backoffLimit(n)/time.Millisecond)
-	}
-	require.Equal(t, []time.Duration{2, 4, 8, 16, 32, 64, 128, 250, 250}, limits)
-	require.Equal(t, maxBackoff, backoffLimit(1<<40))
-	require.NoError(t, backoff(context.Background(), 1))
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	require.ErrorIs(t, backoff(ctx, 100), context.Canceled)
-}
-
-// slowContext delays a select on Done until the longest backoff has elapsed.
-type slowContext struct{ context.Context }
-
-func (c slowContext) Done() <-chan struct{} {
-	time.Sleep(maxBackoff)
-	return c.Context.Done()
-}
-
-func TestBackoff_CancellationTakesPrecedence(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		for range 100 { // select chooses at random among the cases that are ready
-			require.ErrorIs(t, backoff(slowContext{ctx}, 1), context.Canceled)
-		}
 	})
 }
