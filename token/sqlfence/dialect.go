@@ -70,6 +70,9 @@ type database interface {
 	// restart rolls back, and begins a transaction at read committed on the same connection. It is
 	// called only after errOldSnapshot.
 	restart(ctx context.Context, tx Conn) error
+	// alterTable runs an ALTER TABLE statement. If it does not get the table's lock soon, it fails
+	// with a conflict; see addColumn.
+	alterTable(ctx context.Context, db *sql.DB, statement string) error
 	// retryable reports whether err is a conflict with another transaction.
 	retryable(err error) bool
 	// notCommitted reports whether a COMMIT error proves that nothing was committed.

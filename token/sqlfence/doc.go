@@ -19,11 +19,12 @@
 // [Guard.Do] runs these steps in one transaction:
 //
 //  1. Lock and raise the resource's fence, and reject a token that is below it.
-//  2. If the idempotency key is recorded, commit and report success.
+//  2. If the idempotency key is recorded, commit and report success. If it was recorded with other
+//     lock keys or another fingerprint, return [token.ErrIdempotencyKeyReused] instead.
 //  3. Call the write function.
 //  4. Record the receipt and commit.
 //
-// A call with a stale token also reports success, if its idempotency key is recorded.
+// A call with a stale token has the result of step 2 too, if its idempotency key is recorded.
 // [Guard.DoWithReceipt] returns the receipt.
 //
 // Guarded writes to a resource are therefore serialized, and each sees the

@@ -75,7 +75,7 @@ func (t sqlTransaction) Commit(context.Context) error { return t.tx.Commit() }
 // If the rollback fails, the connection is lost and the database rolls back anyway.
 func (t sqlTransaction) Rollback(context.Context) { _ = t.tx.Rollback() }
 
-// sqlConn implements Conn for a *sql.DB or *sql.Tx.
+// sqlConn implements Conn for a *sql.DB, *sql.Conn or *sql.Tx.
 type sqlConn struct {
 	conn interface {
 		ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)

@@ -33,7 +33,8 @@ var (
 	// it can behind an alias of PgBouncer, every write fails until the program restarts or creates
 	// a new Guard.
 	ErrWrongTables = guard.NewNotApplied("sqlfence: wrong tables, so nothing was written")
-	// ErrSchema reports that the tables are newer than [SchemaVersion].
+	// ErrSchema reports that the tables are newer than [SchemaVersion], or that they lack a column.
+	// In the second case, the error has the statements that add the columns.
 	ErrSchema = errors.New("sqlfence: unsupported schema")
 )
 

@@ -148,9 +148,9 @@ func (c fakeConn) run(statement string, args []driver.NamedValue) (result rows, 
 			}
 		case postgresQueries.loadReceipt, postgresQueries.lockReceipt:
 			found, ok := s.operations[[2]string{arg(0).(string), arg(1).(string)}]
-			result.values = []driver.Value{ok, found.token, found.value}
+			result.values = []driver.Value{ok, found.token, found.value, nil, nil}
 		case postgresQueries.saveReceipt:
-			s.operations[[2]string{arg(2).(string), arg(3).(string)}] = record{arg(0), arg(1)}
+			s.operations[[2]string{arg(4).(string), arg(5).(string)}] = record{arg(0), arg(1)}
 			result.changed = 1
 		case postgresQueries.loadFence:
 			result.values = []driver.Value{nil, nil, int64(0)}

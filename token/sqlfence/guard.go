@@ -138,7 +138,8 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // If lease has an idempotency key ([token.WithIdempotencyKey]), a receipt with an empty value is
 // recorded for each lock key. If one of them has a receipt already, Do raises the fence if
 // necessary and returns nil without calling fn, even for a stale token. To tell the two cases
-// apart, or to record a result, use [Guard.DoWithReceipt].
+// apart, or to record a result, use [Guard.DoWithReceipt]. A retry must hold the same exclusive
+// keys as the first attempt, and must not have another fingerprint ([token.WithFingerprint]).
 //
 // The function fn must write only through tx, return every error from it, and
 // neither commit nor roll back. On MySQL it must not run DDL, which commits. It
@@ -150,9 +151,11 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 //
 // Besides errors from fn, the database and ctx (including its cause), Do returns:
 //   - a [*token.StaleError] if the token is below the fence;
+//   - [token.ErrIdempotencyKeyReused] if a receipt is that of a write with other exclusive keys or
+//     another fingerprint, even if the token is stale;
 //   - [token.ErrInvalid] if lease is shared or of a semaphore, or another argument is invalid;
 //   - [token.ErrUnknownOutcome] if the result of the commit is unknown;
-//   - [ErrContended], [ErrCorrupt], [ErrTxDone] or [ErrWrongTables].
+//   - [ErrContended], [ErrCorrupt], [ErrSchema], [ErrTxDone] or [ErrWrongTables].
 //
 // Any error other than ErrUnknownOutcome and ErrTxDone means that nothing was written. The fence is
 // then unchanged too, with one exception. If the previous holder has used DoConcurrent, or keeps
@@ -358,11 +361,11 @@ func (g *Guard[Tx]) write(
 		return receipt, nil
 	}
 	if errors.Is(err, token.ErrStale) {
-		for _, w := range idempotentWrites(writes) {
-			receipt, found, err := g.ownReceipt(ctx, w)
-			if err != nil || found {
-				return receipt, err
-			}
+		receipt, found, err := findReceipt(keyedWrites(writes), func(w keyedWrite) (token.Receipt, bool, error) {
+			return g.ownReceipt(ctx, w)
+		})
+		if err != nil || found {
+			return receipt, err
 		}
 	}
 	return token.Receipt{}, err
@@ -375,12 +378,12 @@ const MaxValueBytes = 64 << 10
 func (g *Guard[Tx]) applyOnce(
 	ctx context.Context, native Tx, tx Conn, id string, writes []token.Write, fn func(context.Context, Tx) ([]byte, error),
 ) (token.Receipt, error) {
-	keyed := idempotentWrites(writes)
-	for _, w := range keyed {
-		receipt, found, err := g.lockReceipt(ctx, tx, w)
-		if err != nil || found {
-			return receipt, err
-		}
+	keyed := keyedWrites(writes)
+	receipt, found, err := findReceipt(keyed, func(w keyedWrite) (token.Receipt, bool, error) {
+		return g.lockReceipt(ctx, tx, w)
+	})
+	if err != nil || found {
+		return receipt, err
 	}
 	value, err := fn(ctx, native)
 	if err != nil {
@@ -404,13 +407,9 @@ func (g *Guard[Tx]) applyOnce(
 	if err := g.checkTables(tables); err != nil {
 		return token.Receipt{}, fmt.Errorf("after the write function: %w", err)
 	}
-	if value == nil {
-		value = []byte{} // nil would be NULL
-	}
 	for _, w := range keyed {
-		_, err := tx.Exec(ctx, g.queries.saveReceipt, int64(w.Token), value, w.Resource, string(w.IdempotencyKey))
-		if err != nil {
-			return token.Receipt{}, fmt.Errorf("sqlfence: save receipt: %w", wrapTxDone(err))
+		if err := g.saveReceipt(ctx, tx, w, value); err != nil {
+			return token.Receipt{}, err
 		}
 	}
 	return token.Receipt{Token: writes[0].Token, Value: nilIfEmpty(value)}, nil

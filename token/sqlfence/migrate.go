@@ -5,15 +5,21 @@ import (
 	"database/sql"
 	"fmt"
 	"strings"
+
+	"github.com/palisade-go/palisade/internal/guard"
 )
 
-// SchemaVersion is the schema version that this package uses.
+// SchemaVersion is the schema version that this package uses. A new nullable column does not change
+// it, so that an older release can still use the tables.
 const SchemaVersion = 1
 
 // Schema returns idempotent SQL that creates the guard's tables, for use with
 // your own migration tool. It returns "" if d is invalid. Table names are
 // unqualified, so PostgreSQL resolves them through search_path. The MySQL driver
 // needs multiStatements=true to run the script in one call.
+//
+// The script adds no column to a table that exists. [Migrate] does, and the changelog has the
+// statements for other tools.
 func Schema(d Dialect) string {
 	db := d.database(0)
 	if db == nil {
@@ -22,17 +28,36 @@ func Schema(d Dialect) string {
 	return db.queries().schema
 }
 
-// Migrate creates the guard's tables if necessary. It is safe to call at every
-// startup and after any error. It waits for concurrent migrations until ctx is
-// done. If the tables are current, it needs only read access. If they are newer
-// than [SchemaVersion], it returns [ErrSchema].
+// Migrate creates the guard's tables if necessary, and adds the columns that tables of an older
+// release lack. It is safe to call at every startup and after any error. If the tables are current,
+// it needs only read access.
+//
+// It returns [ErrSchema] if the tables are newer than [SchemaVersion], or if it cannot add a
+// column. In the second case, the error has the statements for a role that may run them.
+//
+// Migrate waits for concurrent migrations until ctx is done. To add a column, it also waits for the
+// open transactions that have an idempotency key. Meanwhile, it delays new ones for up to a second
+// at a time.
 func Migrate(ctx context.Context, db *sql.DB, d Dialect) error {
 	g, err := New(db, d, Config{})
 	if err != nil {
 		return err
 	}
+	if err := g.createTables(ctx); err != nil {
+		return err
+	}
+	for _, column := range addedColumns {
+		if err := g.addColumn(ctx, db, column); err != nil {
+			return guard.WithContextError(ctx, err)
+		}
+	}
+	return nil
+}
+
+// createTables runs the schema's script, unless the tables exist and have their initial rows.
+func (g *Guard[Tx]) createTables(ctx context.Context) error {
 	var current bool
-	err = g.retry(ctx, func() error {
+	err := g.retry(ctx, func() (err error) {
 		current, err = g.schemaIsCurrent(ctx, g.driver)
 		return err
 	})

@@ -3,6 +3,7 @@ package sqlfence
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	_ "embed" // the schema
 	"fmt"
 	"math"
@@ -42,10 +43,14 @@ var mysqlQueries = func() *queries {
 	q.schema = mysqlSchema
 	q.exists = `SELECT count(*) > 0 FROM information_schema.tables
 WHERE table_schema = database() AND table_name = 'palisade_schema'`
+	q.findColumn = `SELECT 1 FROM information_schema.columns
+WHERE table_schema = database() AND table_name = 'palisade_operation' AND column_name = ?`
+	q.hashType = `VARBINARY(32)`
 	q.createReceipt = `INSERT INTO palisade_operation (resource, operation, at) VALUES (?, ?, ` + s.now + `)
 ON DUPLICATE KEY UPDATE token = token`
 	q.lockReceipt = q.loadReceipt + ` FOR UPDATE`
-	q.saveReceipt = `UPDATE palisade_operation SET token = ?, value = ?, at = ` + s.now + ` WHERE resource = ? AND operation = ?`
+	q.saveReceipt = `UPDATE palisade_operation SET token = ?, value = ?, lock_digest = ?, fingerprint = ?, at = ` + s.now + `
+WHERE resource = ? AND operation = ?`
 	q.pruneReceipts = `DELETE FROM palisade_operation WHERE at < ` + s.ago + ` ORDER BY at LIMIT ?`
 	q.lockRegistration = `SELECT 1 FROM palisade_registration WHERE resource = ? AND token = ? LOCK IN SHARE MODE`
 	// For a list of resources, MySQL may scan the table, and would then wait for every locked row.
@@ -159,6 +164,27 @@ func (mysql) readsLatest(context.Context, Conn) (bool, error) { return false, ni
 
 func (mysql) restart(ctx context.Context, tx Conn) error {
 	return execAll(ctx, tx, `ROLLBACK`, `SET TRANSACTION ISOLATION LEVEL READ COMMITTED`, `START TRANSACTION`)
+}
+
+// alterTable waits for one second, which is MySQL's minimum. The limit can be set only for a whole
+// session, so alterTable restores it, or else closes the connection.
+func (mysql) alterTable(ctx context.Context, db *sql.DB, statement string) error {
+	conn, err := db.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	var seconds int64
+	if err := conn.QueryRowContext(ctx, `SELECT @@SESSION.lock_wait_timeout`).Scan(&seconds); err != nil {
+		return err
+	}
+	defer func() {
+		restore := fmt.Sprintf(`SET SESSION lock_wait_timeout = %d`, seconds)
+		if _, err := conn.ExecContext(ctx, restore); err != nil {
+			_ = conn.Raw(func(any) error { return driver.ErrBadConn }) // removes it from the pool
+		}
+	}()
+	return execAll(ctx, sqlConn{conn}, `SET SESSION lock_wait_timeout = 1`, statement)
 }
 
 // mysqlNumber returns the number of a go-sql-driver/mysql error, or zero.

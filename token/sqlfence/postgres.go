@@ -32,6 +32,8 @@ var postgresQueries = func() *queries {
 	})
 	q.schema = postgresSchema
 	q.exists = `SELECT to_regclass('palisade_schema') IS NOT NULL`
+	q.findColumn = `SELECT 1 FROM pg_attribute WHERE attrelid = to_regclass('palisade_operation') AND attname = $1`
+	q.hashType = `bytea`
 	// The key is the ASCII string "palisade" read as an integer.
 	q.lockMigrations = `SELECT pg_advisory_xact_lock(8097872805151990885)`
 	q.lockRegistration = `SELECT 1 FROM palisade_registration
@@ -153,6 +155,12 @@ func (postgres) restart(ctx context.Context, tx Conn) error {
 	const setLocal = `SELECT set_config('search_path', $1, true), set_config('role', $2, true)`
 	_, err = tx.Exec(ctx, setLocal, path, role)
 	return err
+}
+
+// alterTable sends one statement, so that a process that pauses cannot keep the table locked.
+func (postgres) alterTable(ctx context.Context, db *sql.DB, statement string) error {
+	_, err := db.ExecContext(ctx, `DO $$ BEGIN SET LOCAL lock_timeout = '500ms'; `+statement+`; END $$`)
+	return wrapLockTimeout(err)
 }
 
 // SQLSTATE codes.

@@ -11,6 +11,8 @@ type queries struct {
 	schema         string
 	exists         string // checks for the palisade_schema table
 	lockMigrations string // optional
+	findColumn     string // returns a row if palisade_operation has the column with the given name
+	hashType       string // the type of a column that holds a SHA-256 hash
 
 	loadFence  string
 	resetFence string
@@ -61,6 +63,9 @@ func (s syntax) bind(statement string) string {
 
 var inBatch = `resource IN (?` + strings.Repeat(`, ?`, pruneBatchFences-1) + `)`
 
+// receiptColumns are the columns that queryReceipt scans.
+const receiptColumns = `value IS NOT NULL, token, value, lock_digest, fingerprint`
+
 // newQueries returns the statements that most dialects share. Each dialect sets the others.
 func newQueries(s syntax) *queries {
 	// The time of a registered fence can be refreshInterval behind its last use, so it has an age
@@ -73,15 +78,16 @@ func newQueries(s syntax) *queries {
 FROM palisade_fence WHERE resource = ?`),
 		resetFence: s.bind(`UPDATE palisade_fence SET token = ? WHERE resource = ?`),
 
-		loadReceipt: s.bind(`SELECT value IS NOT NULL, token, value FROM palisade_operation
+		loadReceipt: s.bind(`SELECT ` + receiptColumns + ` FROM palisade_operation
 WHERE resource = ? AND operation = ?`),
 		lockReceipt: s.bind(`INSERT INTO palisade_operation (resource, operation, at) VALUES (?, ?, ` + s.now + `)
 ON CONFLICT (resource, operation) DO UPDATE SET token = palisade_operation.token
-RETURNING value IS NOT NULL, token, value`),
+RETURNING ` + receiptColumns),
 		// The row exists, but an UPDATE would take a predicate lock; see postgresRaise.
-		saveReceipt: s.bind(`INSERT INTO palisade_operation (token, value, resource, operation, at)
-VALUES (?, ?, ?, ?, ` + s.now + `)
-ON CONFLICT (resource, operation) DO UPDATE SET token = excluded.token, value = excluded.value, at = excluded.at`),
+		saveReceipt: s.bind(`INSERT INTO palisade_operation (token, value, lock_digest, fingerprint, resource, operation, at)
+VALUES (?, ?, ?, ?, ?, ?, ` + s.now + `)
+ON CONFLICT (resource, operation) DO UPDATE SET token = excluded.token, value = excluded.value,
+lock_digest = excluded.lock_digest, fingerprint = excluded.fingerprint, at = excluded.at`),
 		pruneReceipts: s.bind(`DELETE FROM palisade_operation WHERE (resource, operation) IN (
 SELECT resource, operation FROM palisade_operation WHERE at < ` + s.ago + ` ORDER BY at LIMIT ?` + s.skipLocked + `)`),
 

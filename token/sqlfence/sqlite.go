@@ -33,6 +33,8 @@ var sqliteQueries = func() *queries {
 	q := newQueries(syntax{now: sqliteNow, ago: sqliteNow + ` - ?`})
 	q.schema = sqliteSchema
 	q.exists = `SELECT EXISTS (SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = 'palisade_schema')`
+	q.findColumn = `SELECT 1 FROM pragma_table_info('palisade_operation') WHERE name = ?`
+	q.hashType = `BLOB`
 	q.tryLockFloor = sqliteLockFloor
 	return q
 }()
@@ -80,6 +82,12 @@ func (sqlite) checkActive(ctx context.Context, tx Conn) error {
 func (sqlite) readsLatest(context.Context, Conn) (bool, error) { return true, nil }
 
 func (sqlite) restart(context.Context, Conn) error { return errors.ErrUnsupported }
+
+// alterTable waits like any other write. The transaction that blocks it blocks all writers anyway.
+func (sqlite) alterTable(ctx context.Context, db *sql.DB, statement string) error {
+	_, err := db.ExecContext(ctx, statement)
+	return err
+}
 
 // coder is implemented by the errors of modernc.org/sqlite.
 type coder interface{ Code() int }

@@ -384,7 +384,7 @@ func TestPruneReceipts_MultipleBatches(t *testing.T) {
 		for i := range rows {
 			rows[i] = fmt.Sprintf("('document', '%d', 5, '', %s)", i, at)
 		}
-		f.exec(t, `INSERT INTO palisade_operation VALUES `+strings.Join(rows, ", "))
+		f.exec(t, `INSERT INTO palisade_operation (resource, operation, token, value, at) VALUES `+strings.Join(rows, ", "))
 		ctx := context.Background()
 		_, err := f.guard.DoWithReceipt(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "recent"}, f.increment(5))
 		require.NoError(t, err)

@@ -12,23 +12,28 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
+// migrateConcurrently calls Migrate from several pools at once.
+func (f fixture) migrateConcurrently(t *testing.T) {
+	const processes = 8
+	start, done := make(chan struct{}), make(chan error, processes)
+	for range processes {
+		db := f.connect(t)
+		go func() {
+			<-start
+			done <- sqlfence.Migrate(context.Background(), db, f.dialect)
+		}()
+	}
+	close(start)
+	for range processes {
+		require.NoError(t, <-done)
+	}
+}
+
 func TestMigrate_Concurrent(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
-		const processes = 8
-		connect := tgt.open(t)
-		start, done := make(chan struct{}), make(chan error, processes)
-		for range processes {
-			db := connect(t)
-			go func() {
-				<-start
-				done <- sqlfence.Migrate(context.Background(), db, tgt.dialect)
-			}()
-		}
-		close(start)
-		for range processes {
-			require.NoError(t, <-done)
-		}
-		f := fixture{target: tgt, db: connect(t)}
+		f := fixture{target: tgt, connect: tgt.open(t)}
+		f.migrateConcurrently(t)
+		f.db = f.connect(t)
 		require.EqualValues(t, 1, f.queryInt(t, `SELECT count(*) FROM palisade_schema`))
 		require.EqualValues(t, sqlfence.SchemaVersion, f.queryInt(t, `SELECT version FROM palisade_schema`))
 	})

@@ -54,7 +54,7 @@ func TestMySQL_RecreatedFenceConflictsWithSnapshot(t *testing.T) {
 func TestMySQL_PruneReceiptsLocksNoGaps(t *testing.T) {
 	f := mysqlFixture(t, nil)
 	// With most rows to delete, the server scans the primary key.
-	f.exec(t, `INSERT INTO palisade_operation SELECT 'b', bucket, 5, '', '2000-01-01' FROM palisade_floor`)
+	f.exec(t, `INSERT INTO palisade_operation (resource, operation, token, value, at) SELECT 'b', bucket, 5, '', '2000-01-01' FROM palisade_floor`)
 	f.exec(t, `ANALYZE TABLE palisade_operation`)
 	const waiting = `SELECT count(*) FROM information_schema.innodb_trx
 		JOIN information_schema.processlist ON id = trx_mysql_thread_id WHERE trx_state = 'LOCK WAIT' AND db = database()`

@@ -57,16 +57,3 @@ func TestSet_TakeoverFencesEachKey(t *testing.T) {
 		}
 	})
 }
-
-// The sets have only their last key in common. The third one is stale.
-func TestSet_ReceiptOfAnyKeyIsReplayed(t *testing.T) {
-	onEach(t, func(t *testing.T, tgt target) {
-		f := newFixture(t, tgt, sqlfence.Config{})
-		for i, n := range []token.Token{5, 6, 4} {
-			set := fakeLease{{Resource: n.String(), Token: n}, document(n)}
-			receipt, err := f.guard.DoWithReceipt(t.Context(), token.WithIdempotencyKey(set, "export"), f.increment(1))
-			require.NoError(t, err)
-			require.Equal(t, token.Receipt{Token: 5, Value: []byte("1"), Replayed: i > 0}, receipt)
-		}
-	})
-}

@@ -41,12 +41,16 @@ SELECT n FROM buckets ON DUPLICATE KEY UPDATE bucket = bucket;
 -- The idempotency key and result of each completed write. Deleting a row allows
 -- the write to be applied again. The "at" column is in UTC.
 -- The token and the value are NULL until the write has completed.
+-- "lock_digest" is a hash of the write's exclusive lock keys, and "fingerprint"
+-- is a hash of its request. NULL in either matches every later write.
 CREATE TABLE IF NOT EXISTS palisade_operation (
     resource VARBINARY(512) NOT NULL,
     operation VARBINARY(255) NOT NULL,
     token BIGINT CHECK (token > 0),
     value MEDIUMBLOB,
     at DATETIME(6) NOT NULL,
+    lock_digest VARBINARY(32),
+    fingerprint VARBINARY(32),
     PRIMARY KEY (resource, operation),
     INDEX palisade_operation_at (at)
 ) ENGINE = InnoDB;

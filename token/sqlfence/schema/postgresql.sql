@@ -42,12 +42,16 @@ SELECT generate_series(0, 255) ON CONFLICT (bucket) DO NOTHING;
 -- The idempotency key and result of each completed write. Deleting a row allows
 -- the write to be applied again.
 -- The token and the value are NULL until the write has completed.
+-- "lock_digest" is a hash of the write's exclusive lock keys, and "fingerprint"
+-- is a hash of its request. NULL in either matches every later write.
 CREATE TABLE IF NOT EXISTS palisade_operation (
     resource text COLLATE "C" NOT NULL,
     operation text COLLATE "C" NOT NULL,
     token bigint CHECK (token > 0),
     value bytea,
     at timestamptz NOT NULL,
+    lock_digest bytea,
+    fingerprint bytea,
     PRIMARY KEY (resource, operation)
 );
 

@@ -33,12 +33,16 @@ SELECT n FROM buckets WHERE true ON CONFLICT (bucket) DO NOTHING;
 -- The idempotency key and result of each completed write. Deleting a row allows
 -- the write to be applied again. The "at" column is in Unix milliseconds.
 -- The token and the value are NULL until the write has completed.
+-- "lock_digest" is a hash of the write's exclusive lock keys, and "fingerprint"
+-- is a hash of its request. NULL in either matches every later write.
 CREATE TABLE IF NOT EXISTS palisade_operation (
     resource TEXT COLLATE BINARY NOT NULL,
     operation TEXT COLLATE BINARY NOT NULL,
     token BIGINT CHECK (token IS NULL OR typeof(token) = 'integer' AND token > 0),
     value BLOB,
     at INTEGER NOT NULL,
+    lock_digest BLOB,
+    fingerprint BLOB,
     PRIMARY KEY (resource, operation)
 );
 

@@ -1,0 +1,81 @@
+package sqlfence
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// addedColumns are the columns of palisade_operation that version 1 of the schema may lack.
+var addedColumns = []string{"lock_digest", "fingerprint"}
+
+// alterInterval is the pause between two attempts to add a column.
+const alterInterval = 2 * time.Second
+
+// addColumn adds a column to palisade_operation, unless it exists. It tries until ctx is done.
+//
+// Each attempt waits only briefly for the table's lock. Without that limit:
+//
+//  1. A holder pauses in a transaction that has an idempotency key.
+//  2. ALTER TABLE waits for that transaction.
+//  3. The database queues every later statement on the table behind ALTER TABLE. No process can
+//     write with an idempotency key, under any lock key, until the paused transaction ends.
+func (g *Guard[Tx]) addColumn(ctx context.Context, db *sql.DB, column string) error {
+	if exists, err := g.hasColumn(ctx, column); err != nil || exists {
+		return err
+	}
+	for {
+		err := g.database.alterTable(ctx, db, g.queries.addColumn(column))
+		if err == nil {
+			return nil
+		}
+		// The statement also fails if another process has added the column. If this query fails
+		// too, the statement's error is the more useful one.
+		if exists, _ := g.hasColumn(ctx, column); exists {
+			return nil
+		}
+		if !isConflict(g.database, err) {
+			return g.queries.missingColumnsError(withBlockedHint(err))
+		}
+		select {
+		case <-time.After(alterInterval):
+		case <-ctx.Done():
+			return g.queries.missingColumnsError(withBlockedHint(err))
+		}
+	}
+}
+
+func (g *Guard[Tx]) hasColumn(ctx context.Context, column string) (exists bool, err error) {
+	err = g.retry(ctx, func() (err error) {
+		exists, err = queryRow(ctx, g.driver, g.queries.findColumn, []any{column}, new(int))
+		return err
+	})
+	if err != nil {
+		return false, fmt.Errorf("sqlfence: check for column %s: %w", column, err)
+	}
+	return exists, nil
+}
+
+// addColumn returns the statement that adds one of addedColumns.
+func (q *queries) addColumn(column string) string {
+	return fmt.Sprintf(`ALTER TABLE palisade_operation ADD COLUMN %s %s`, column, q.hashType)
+}
+
+// namesAddedColumn reports whether the error of one of the guard's own statements is about one of
+// addedColumns. The name is the only part that all databases and languages have in common.
+func namesAddedColumn(err error) bool {
+	return slices.ContainsFunc(addedColumns, func(column string) bool { return strings.Contains(err.Error(), column) })
+}
+
+// missingColumnsError returns ErrSchema, with its cause and the statements that add the columns.
+func (q *queries) missingColumnsError(cause error) error {
+	var script strings.Builder
+	for _, column := range addedColumns {
+		fmt.Fprintf(&script, " %s;", q.addColumn(column))
+	}
+	return fmt.Errorf("%w: palisade_operation lacks a column: %w; "+
+		"call sqlfence.Migrate with a role that may alter the table, or run:%s", ErrSchema, cause, script.String())
+}
