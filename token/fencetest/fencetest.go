@@ -8,9 +8,11 @@
 //	}
 //
 // The suite compares the guard with a sequential model of the rules in package token. It covers
-// token comparison, input validation, idempotency keys, shared reads, failed writes and restarts,
-// using scripted and random calls. Concurrent histories are checked for linearizability with
-// Porcupine. Hooks in [Options] add tests of pruning and of overlapping transactions.
+// token comparison, input validation, idempotency keys, fingerprints, shared reads, failed writes
+// and restarts, using scripted and random calls. Concurrent histories are checked for
+// linearizability with Porcupine.
+//
+// Hooks in [Options] add tests of pruning and of overlapping transactions.
 //
 // A failure prints the recent calls and the seed. The seed reproduces the calls,
 // but not the scheduling of concurrent ones.
@@ -72,7 +74,8 @@ const MaxIdempotencyKeys = 64
 
 // Options describes the guard's capabilities and the size of the run.
 type Options struct {
-	// NoIdempotencyKeys skips the deduplication tests.
+	// NoIdempotencyKeys skips the deduplication tests. Those require a guard either to compare
+	// fingerprints, or to refuse a write that has one with [token.ErrInvalid].
 	NoIdempotencyKeys bool
 	// KeepsFenceOfFailedWrite indicates that the guard cannot roll back: a failed
 	// write raises the fence and may leave its entry in the list.
@@ -137,6 +140,7 @@ func testCases(opts Options) []testCase {
 		{"NameSeparators", testNameSeparators, keys},
 		{"TokenAndKey", testTokenAndKey, keys},
 		{"Replay", testReplay, keys},
+		{"Fingerprint", testFingerprint, keys},
 		{"KeyRetention", testKeyRetention, keys},
 		{"ReplayRaisesFence", testReplayRaisesFence, keys},
 		{"KeysArePerResource", testKeysArePerResource, keys},

@@ -39,6 +39,7 @@ const (
 	ignoresContext    bug = "ignores the context"
 	joinsNames        bug = "joins resource and key"
 	checksTokenFirst  bug = "checks the token before the key"
+	dropsFingerprint  bug = "ignores fingerprints"
 	replayKeepsFence  bug = "replay does not raise the fence"
 	noRollback        bug = "failed write is not rolled back"
 	losesFences       bug = "loses fences on restart"
@@ -151,6 +152,9 @@ func (g *fakeGuard) do(ctx context.Context, m method, w token.Write, entry strin
 	if err := w.Validate(); err != nil {
 		return token.Receipt{}, err
 	}
+	if !w.Fingerprint.IsZero() && g.bug != dropsFingerprint {
+		return token.Receipt{}, token.ErrInvalid
+	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	raise := func() {
@@ -247,6 +251,7 @@ func TestRun_DetectsBrokenGuards(t *testing.T) {
 		ignoresContext:    {"CanceledContext", "RandomCalls"},
 		joinsNames:        {"NameSeparators"},
 		checksTokenFirst:  {"Replay", "Interleavings"},
+		dropsFingerprint:  {"Fingerprint"},
 		replayKeepsFence:  {"ReplayRaisesFence", "ConcurrentCalls"},
 		noRollback:        {"Rollback", "ConcurrentCalls"},
 		losesFences:       {"ReopenKeepsFences", "ReopenKeepsFloor", "RandomCalls"},

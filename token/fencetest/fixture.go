@@ -80,6 +80,13 @@ func (t *fixture) compare(c call) call {
 	t.Helper()
 	expected := t.model.expect(c)
 	c = t.call(c)
+	t.verify(c, expected)
+	return c
+}
+
+// verify checks the outcome of a call that was made, the list and the fence.
+func (t *fixture) verify(c call, expected outcome) {
+	t.Helper()
 	if !t.model.matches(c, expected) {
 		t.failf(c.write.Resource, "%v\nwant: %s", c, expected)
 	}
@@ -90,7 +97,6 @@ func (t *fixture) compare(c call) call {
 	} else {
 		t.checkResource(c.write.Resource)
 	}
-	return c
 }
 
 // call makes and records a call without checking it.

@@ -65,6 +65,9 @@ func (c call) String() string {
 	if c.write.IdempotencyKey != "" {
 		fmt.Fprintf(&b, ", key %s", clip(string(c.write.IdempotencyKey)))
 	}
+	if !c.write.Fingerprint.IsZero() {
+		fmt.Fprintf(&b, ", fingerprint %.4x", c.write.Fingerprint[:])
+	}
 	if c.entry != "" {
 		fmt.Fprintf(&b, ", entry %s", clip(c.entry))
 	}
@@ -99,6 +102,7 @@ const (
 	stale        effect = "stale"    // with a *token.StaleError
 	staleUntyped effect = "stale without a *token.StaleError"
 	invalid      effect = "invalid"
+	reused       effect = "reused" // token.ErrIdempotencyKeyReused
 	canceled     effect = "canceled"
 	failed       effect = "failed"
 	unknown      effect = "unknown"
@@ -152,6 +156,8 @@ func (c call) observed() outcome {
 		return outcome{effect: stale, staleErr: details}
 	case errors.Is(c.err, token.ErrStale):
 		return outcome{effect: staleUntyped}
+	case errors.Is(c.err, token.ErrIdempotencyKeyReused):
+		return outcome{effect: reused}
 	case errors.Is(c.err, token.ErrInvalid):
 		return outcome{effect: invalid}
 	case c.ctxErr != nil && errors.Is(c.err, c.ctxErr):
@@ -166,7 +172,18 @@ func (c call) observed() outcome {
 type state struct {
 	highest  token.Token
 	entries  []string
-	receipts map[token.IdempotencyKey]token.Receipt
+	receipts map[token.IdempotencyKey]record
+}
+
+// record is what a guard stores for an idempotency key.
+type record struct {
+	receipt     token.Receipt
+	fingerprint token.Fingerprint
+}
+
+// matches reports whether w counts as a retry of the recorded write.
+func (r record) matches(w token.Write) bool {
+	return r.fingerprint.IsZero() || w.Fingerprint.IsZero() || r.fingerprint == w.Fingerprint
 }
 
 // expect returns the outcome that the rules of package token require for c.
@@ -178,8 +195,10 @@ func (s state) expect(c call) outcome {
 		return outcome{effect: canceled}
 	case w.Validate() != nil, c.method == accept && w.IdempotencyKey != "":
 		return outcome{effect: invalid}
+	case applied && !original.matches(w):
+		return outcome{effect: reused}
 	case applied:
-		return outcome{effect: replayed, receipt: original}
+		return outcome{effect: replayed, receipt: original.receipt}
 	case w.Token < s.highest:
 		return outcome{effect: stale, staleErr: token.StaleError{Resource: w.Resource, Given: w.Token, Highest: s.highest}}
 	case c.method == accept:
@@ -223,7 +242,7 @@ func (m *model) next(s state, c call, o outcome, partial bool) state {
 		s.entries = append(slices.Clip(s.entries), c.entry)
 	}
 	if o.effect == written && c.write.IdempotencyKey != "" {
-		receipts := map[token.IdempotencyKey]token.Receipt{c.write.IdempotencyKey: o.receipt}
+		receipts := map[token.IdempotencyKey]record{c.write.IdempotencyKey: {o.receipt, c.write.Fingerprint}}
 		maps.Copy(receipts, s.receipts)
 		s.receipts = receipts
 	}

@@ -2,6 +2,7 @@ package fencetest
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
@@ -292,6 +293,40 @@ func testReplay(t *fixture) {
 	t.append(on("list", 9, "another"), written)
 	t.append(on("list", 9, "another"), replayed)
 	t.append(on("list", 8, "another"), replayed)
+}
+
+// A guard must compare fingerprints or refuse them. If it ignored them, another request with the
+// same key would get the old success.
+func testFingerprint(t *fixture) {
+	bill := func(n token.Token, request string) token.Write {
+		w := on("list", n, "bill")
+		w.Fingerprint = sha256.Sum256([]byte(request))
+		return w
+	}
+	first := call{method: appendEntry, write: bill(5, "10 cents"), entry: t.newEntry()}
+	expected := t.model.expect(first)
+	first = t.call(first)
+	if first.observed().effect == invalid {
+		t.checkResource("list")
+		return
+	}
+	t.verify(first, expected)
+
+	t.append(bill(4, "20 cents"), reused) // the key is checked before the token
+	t.append(bill(5, "20 cents"), reused)
+	t.append(bill(9, "20 cents"), reused) // does not raise the fence
+	t.append(bill(4, "10 cents"), replayed)
+	t.append(bill(6, "10 cents"), replayed)
+
+	// A fingerprint that is missing on either side matches, and a retry changes no stored one.
+	t.append(on("list", 6, "bill"), replayed)
+	t.append(bill(6, "20 cents"), reused)
+	t.append(on("another list", 6, "bill"), written)
+	for _, request := range []string{"10 cents", "20 cents"} {
+		w := bill(6, request)
+		w.Resource = "another list"
+		t.append(w, replayed)
+	}
 }
 
 func testKeyRetention(t *fixture) {
