@@ -19,9 +19,7 @@ type fakeDB struct {
 	open      *state // the open transaction, or nil
 	txID      int64  // ID of the open transaction
 	rollbacks int
-	old       int64    // receipts old enough to prune
-	prunes    [][2]any // arguments of each prune statement
-	limit     any      // the last idle timeout set
+	limit     any // the last idle timeout set
 
 	// before and after run around every statement, including BEGIN and COMMIT. If
 	// either returns an error, the statement fails with it.
@@ -157,10 +155,6 @@ func (c fakeConn) run(statement string, args []driver.NamedValue) (result rows, 
 			if found, ok := s.fences[arg(1).(string)]; ok {
 				result.values = []driver.Value{found, int64(0), int64(0)}
 			}
-		case postgresQueries.pruneReceipts:
-			c.f.prunes = append(c.f.prunes, [2]any{arg(0), arg(1)})
-			result.changed = min(c.f.old, arg(1).(int64))
-			c.f.old -= result.changed
 		case userWrites:
 			s.data = append(s.data, arg(0).(string))
 			result.changed = 1

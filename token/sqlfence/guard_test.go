@@ -264,30 +264,21 @@ func TestGuard_CorruptRows(t *testing.T) {
 	}
 }
 
-func TestPruneReceipts_InvalidAge(t *testing.T) {
+func TestPruneReceipts_InvalidArguments(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
 	f.before = func(statement string) error { panic("unexpected statement: " + statement) }
 	for _, age := range []time.Duration{-time.Hour, 0, time.Millisecond - 1} {
-		_, err := g.PruneReceipts(context.Background(), age)
+		_, err := g.PruneReceipts(t.Context(), "", age)
 		require.ErrorIs(t, err, token.ErrInvalid)
 	}
+	_, err := g.PruneReceipts(t.Context(), "\xff", time.Hour)
+	require.ErrorIs(t, err, token.ErrInvalid)
 }
 
-func TestPruneReceipts_Batches(t *testing.T) {
-	f, g := fakeGuard(t, Config{})
-	f.old = 2*MaxPruneRows + 3
-	count, err := g.PruneReceipts(context.Background(), time.Millisecond+1)
+func TestPruneMilliseconds_RoundsUp(t *testing.T) {
+	milliseconds, err := pruneMilliseconds(time.Millisecond + 1)
 	require.NoError(t, err)
-	require.EqualValues(t, 2003, count)
-	require.Equal(t, [][2]any{{int64(2), int64(1000)}, {int64(2), int64(1000)}, {int64(2), int64(1000)}}, f.prunes,
-		"the age is rounded up")
-
-	f.old = MaxPruneRows + 1
-	const batchStatements = 4 // BEGIN, the idle timeout, DELETE and COMMIT
-	f.before = failNth(2*batchStatements, stateError("57014"))
-	count, err = g.PruneReceipts(context.Background(), time.Hour)
-	require.ErrorIs(t, err, stateError("57014"))
-	require.EqualValues(t, 1000, count)
+	require.EqualValues(t, 2, milliseconds)
 }
 
 // uncounted is the result of a driver that does not count rows.

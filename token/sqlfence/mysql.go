@@ -38,6 +38,10 @@ var mysqlQueries = func() *queries {
 		now:        `utc_timestamp(6)`,
 		ago:        `utc_timestamp(6) - INTERVAL (? * 1000) MICROSECOND`,
 		skipLocked: ` FOR UPDATE SKIP LOCKED`,
+
+		// MySQL uses no index for a comparison of rows.
+		fromReceipt: `(resource > ? OR resource = ? AND operation >= ?)`,
+		toReceipt:   `(resource < ? OR resource = ? AND operation <= ?)`,
 	}
 	q := newQueries(s)
 	q.schema = mysqlSchema
@@ -51,7 +55,11 @@ ON DUPLICATE KEY UPDATE token = token`
 	q.lockReceipt = q.loadReceipt + ` FOR UPDATE`
 	q.saveReceipt = `UPDATE palisade_operation SET token = ?, value = ?, lock_digest = ?, fingerprint = ?, at = ` + s.now + `
 WHERE resource = ? AND operation = ?`
-	q.pruneReceipts = `DELETE FROM palisade_operation WHERE at < ` + s.ago + ` ORDER BY at LIMIT ?`
+	q.receiptKeyArgs = func(k receiptKey) []any { return []any{k.resource, k.resource, k.operation} }
+	// DELETE has no SKIP LOCKED. The hints keep the join from scanning rows that are locked.
+	q.deleteReceipts = `DELETE receipt FROM (` + s.lockOldReceipts(`resource, operation`) + `) AS locked
+STRAIGHT_JOIN palisade_operation AS receipt FORCE INDEX (PRIMARY)
+ON receipt.resource = locked.resource AND receipt.operation = locked.operation`
 	q.lockRegistration = `SELECT 1 FROM palisade_registration WHERE resource = ? AND token = ? LOCK IN SHARE MODE`
 	// For a list of resources, MySQL may scan the table, and would then wait for every locked row.
 	q.deleteFences = `DELETE FROM palisade_fence WHERE resource = ?`

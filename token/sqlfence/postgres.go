@@ -24,18 +24,26 @@ var postgresQueries = func() *queries {
 	// The advisory lock of the registration of resource $1; see rule 4 in concurrent.go. Advisory
 	// locks belong to the whole database, so the table's ID keeps those of two schemas apart.
 	const advisoryKey = `hashtextextended($1, 'palisade_registration'::regclass::oid::bigint)`
-	q := newQueries(syntax{
+	s := syntax{
 		numbered:   true,
 		now:        `clock_timestamp()`,
 		ago:        `statement_timestamp() - ?::bigint * interval '1 millisecond'`,
 		skipLocked: ` FOR UPDATE SKIP LOCKED`,
-	})
+
+		fromReceipt: standardFromReceipt,
+		toReceipt:   standardToReceipt,
+	}
+	q := newQueries(s)
 	q.schema = postgresSchema
 	q.exists = `SELECT to_regclass('palisade_schema') IS NOT NULL`
 	q.findColumn = `SELECT 1 FROM pg_attribute WHERE attrelid = to_regclass('palisade_operation') AND attname = $1`
 	q.hashType = `bytea`
 	// The key is the ASCII string "palisade" read as an integer.
 	q.lockMigrations = `SELECT pg_advisory_xact_lock(8097872805151990885)`
+	// For IN with a subquery, PostgreSQL scans the table. The condition is repeated because ctid is
+	// not unique in a partitioned table.
+	q.deleteReceipts = `DELETE FROM palisade_operation
+WHERE ctid = ANY (ARRAY(` + s.bind(s.lockOldReceipts(`ctid`)) + `)) AND ` + s.bind(s.oldReceipts())
 	q.lockRegistration = `SELECT 1 FROM palisade_registration
 WHERE resource = $1 AND token = $2 AND pg_try_advisory_xact_lock_shared(` + advisoryKey + `) FOR SHARE`
 	q.unregister = slices.Insert(q.unregister, 0, `SELECT pg_advisory_xact_lock(`+advisoryKey+`)`)

@@ -34,7 +34,7 @@ const (
 )
 
 // MaxPruneRows is the most rows that one statement of [Guard.PruneFences] or [Guard.PruneReceipts]
-// reads or deletes.
+// returns or deletes.
 const MaxPruneRows = 1000
 
 func bucketOf(resource string) int64 {

@@ -21,7 +21,10 @@ type queries struct {
 	createReceipt string // precedes lockReceipt, unless it is empty
 	lockReceipt   string
 	saveReceipt   string
-	pruneReceipts string
+
+	listReceipts   string
+	deleteReceipts string
+	receiptKeyArgs func(receiptKey) []any // the arguments of syntax.fromReceipt and syntax.toReceipt
 
 	findRegistered     string
 	insertRegistration string
@@ -45,6 +48,30 @@ type syntax struct {
 	now        string // the present time
 	ago        string // the time ? milliseconds ago
 	skipLocked string // locks the selected rows, and omits those that are locked
+
+	// fromReceipt and toReceipt are inclusive bounds on the primary key of palisade_operation, in a
+	// form for which the database uses that index.
+	fromReceipt string
+	toReceipt   string
+}
+
+// These are the values of syntax.fromReceipt and syntax.toReceipt in standard SQL.
+const (
+	standardFromReceipt = `(resource, operation) >= (?, ?)`
+	standardToReceipt   = `(resource, operation) <= (?, ?)`
+)
+
+// oldReceipts returns a condition for the receipts between two keys that are older than an age.
+// With coalesce, the database cannot use the index on at, which has the old receipts of all keys.
+func (s syntax) oldReceipts() string {
+	return s.fromReceipt + ` AND ` + s.toReceipt + ` AND coalesce(at < ` + s.ago + `, false)`
+}
+
+// lockOldReceipts returns a query that locks a given number of oldReceipts, and selects columns.
+// Without the order and the limit, PostgreSQL may scan the table, or all receipts of a resource.
+func (s syntax) lockOldReceipts(columns string) string {
+	return `SELECT ` + columns + ` FROM palisade_operation WHERE ` + s.oldReceipts() + `
+ORDER BY resource, operation LIMIT ?` + s.skipLocked
 }
 
 var placeholder = regexp.MustCompile(`\?`)
@@ -88,8 +115,10 @@ RETURNING ` + receiptColumns),
 VALUES (?, ?, ?, ?, ?, ?, ` + s.now + `)
 ON CONFLICT (resource, operation) DO UPDATE SET token = excluded.token, value = excluded.value,
 lock_digest = excluded.lock_digest, fingerprint = excluded.fingerprint, at = excluded.at`),
-		pruneReceipts: s.bind(`DELETE FROM palisade_operation WHERE (resource, operation) IN (
-SELECT resource, operation FROM palisade_operation WHERE at < ` + s.ago + ` ORDER BY at LIMIT ?` + s.skipLocked + `)`),
+
+		listReceipts: s.bind(`SELECT resource, operation, at < ` + s.ago + ` FROM palisade_operation
+WHERE ` + s.fromReceipt + ` ORDER BY resource, operation LIMIT ?`),
+		receiptKeyArgs: func(k receiptKey) []any { return []any{k.resource, k.operation} },
 
 		findRegistered: s.bind(`SELECT at < ` + s.ago + ` FROM palisade_fence
 WHERE resource = ? AND token = ? AND registered = token`),

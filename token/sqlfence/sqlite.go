@@ -30,11 +30,13 @@ RETURNING previous, (SELECT f.token FROM palisade_floor AS f WHERE bucket = ?)`
 )
 
 var sqliteQueries = func() *queries {
-	q := newQueries(syntax{now: sqliteNow, ago: sqliteNow + ` - ?`})
+	s := syntax{now: sqliteNow, ago: sqliteNow + ` - ?`, fromReceipt: standardFromReceipt, toReceipt: standardToReceipt}
+	q := newQueries(s)
 	q.schema = sqliteSchema
 	q.exists = `SELECT EXISTS (SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = 'palisade_schema')`
 	q.findColumn = `SELECT 1 FROM pragma_table_info('palisade_operation') WHERE name = ?`
 	q.hashType = `BLOB`
+	q.deleteReceipts = `DELETE FROM palisade_operation WHERE rowid IN (` + s.lockOldReceipts(`rowid`) + `)`
 	q.tryLockFloor = sqliteLockFloor
 	return q
 }()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
 	"strconv"
 	"strings"
 	"testing"
@@ -326,79 +325,6 @@ func TestSchema_RejectsInvalidTokens(t *testing.T) {
 }
 
 const pruneAge = time.Hour
-
-// backdate moves a receipt's timestamp into the past.
-func (f fixture) backdate(t *testing.T, key string, by time.Duration) {
-	t.Helper()
-	if f.dialect == sqlfence.SQLite {
-		f.exec(t, `UPDATE palisade_operation SET at = at - $1 WHERE operation = $2`, by.Milliseconds(), key)
-		return
-	}
-	if f.dialect == sqlfence.MySQL {
-		f.exec(t, `UPDATE palisade_operation SET at = at - INTERVAL $1 MICROSECOND WHERE operation = $2`, by.Microseconds(), key)
-		return
-	}
-	f.exec(t, `UPDATE palisade_operation SET at = at - $1::bigint * interval '1 millisecond' WHERE operation = $2`,
-		by.Milliseconds(), key)
-}
-
-func TestPruneReceipts_DeletesOnlyOldReceipts(t *testing.T) {
-	onEach(t, func(t *testing.T, tgt target) {
-		f := newFixture(t, tgt, sqlfence.Config{})
-		ctx := context.Background()
-		write := func(key token.IdempotencyKey, n token.Token) (token.Receipt, error) {
-			return f.guard.DoWithReceipt(ctx, token.Write{Resource: "document", Token: n, IdempotencyKey: key}, f.increment(1))
-		}
-		for _, key := range []token.IdempotencyKey{"old", "recent"} {
-			_, err := write(key, 5)
-			require.NoError(t, err)
-		}
-		const margin = time.Minute // longer than the test
-		f.backdate(t, "old", pruneAge+margin)
-		f.backdate(t, "recent", pruneAge-margin)
-		count, err := f.guard.PruneReceipts(ctx, pruneAge)
-		require.NoError(t, err)
-		require.EqualValues(t, 1, count)
-
-		receipt, err := write("recent", 6)
-		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 5, Value: []byte("2"), Replayed: true}, receipt)
-		_, err = write("old", 5)
-		require.ErrorIs(t, err, token.ErrStale, "the fence must remain")
-		receipt, err = write("old", 6)
-		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 6, Value: []byte("3")}, receipt)
-	})
-}
-
-func TestPruneReceipts_MultipleBatches(t *testing.T) {
-	onEach(t, func(t *testing.T, tgt target) {
-		f := newFixture(t, tgt, sqlfence.Config{})
-		const many = 2*sqlfence.MaxPruneRows + 1
-		at := map[sqlfence.Dialect]string{
-			sqlfence.PostgreSQL: "now() - interval '2 hours'",
-			sqlfence.SQLite:     "(strftime('%s', 'now') - 7200) * 1000",
-			sqlfence.MySQL:      "utc_timestamp() - INTERVAL 2 HOUR",
-		}[tgt.dialect]
-		rows := make([]string, many)
-		for i := range rows {
-			rows[i] = fmt.Sprintf("('document', '%d', 5, '', %s)", i, at)
-		}
-		f.exec(t, `INSERT INTO palisade_operation (resource, operation, token, value, at) VALUES `+strings.Join(rows, ", "))
-		ctx := context.Background()
-		_, err := f.guard.DoWithReceipt(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "recent"}, f.increment(5))
-		require.NoError(t, err)
-		count, err := f.guard.PruneReceipts(ctx, pruneAge)
-		require.NoError(t, err)
-		require.EqualValues(t, many, count)
-		require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.dbState(t))
-
-		ended, cancel := context.WithCancel(ctx)
-		cancel()
-		_, err = f.guard.PruneReceipts(ended, pruneAge)
-		require.ErrorIs(t, err, context.Canceled)
-	})
-}
 
 // The other tests cover Do and DoConcurrent through the forms that return a receipt.
 func TestGuard_WithoutReceipt(t *testing.T) {

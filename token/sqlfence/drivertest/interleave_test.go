@@ -132,7 +132,7 @@ func TestGuard_OwnTransactionsHaveIdleTimeout(t *testing.T) {
 		f.backdateFences(t)
 	}
 	require.Equal(t, 1, f.prune(t))
-	_, err := f.guard.PruneReceipts(t.Context(), pruneAge)
+	_, err := f.guard.PruneReceipts(t.Context(), "", pruneAge)
 	require.NoError(t, err)
 }
 

@@ -114,7 +114,7 @@ func TestGuard_MinimalPrivileges(t *testing.T) {
 	require.NoError(t, g.Accept(ctx, token.Write{Resource: "document", Token: 6}))
 	f.guard = g
 	require.Equal(t, 1, f.pruneAll(t))
-	_, err = g.PruneReceipts(ctx, pruneAge)
+	_, err = g.PruneReceipts(ctx, "", pruneAge)
 	require.NoError(t, err)
 	_, err = db.ExecContext(ctx, `CREATE TABLE other (id bigint)`)
 	require.ErrorContains(t, err, "42501", "the role is limited")

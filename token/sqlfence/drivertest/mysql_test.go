@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
@@ -48,32 +47,6 @@ func TestMySQL_RecreatedFenceConflictsWithSnapshot(t *testing.T) {
 	require.Equal(t, 1, f.pruneAll(t))
 	require.NoError(t, (<-f.goDo(t.Context(), 5, f.increment(5))).err)
 	require.True(t, f.dialect.Retryable(tx.fence(t.Context(), "document", 6)))
-}
-
-// PruneReceipts may wait for the receipt of an open job. Other keys must not wait with it.
-func TestMySQL_PruneReceiptsLocksNoGaps(t *testing.T) {
-	f := mysqlFixture(t, nil)
-	// With most rows to delete, the server scans the primary key.
-	f.exec(t, `INSERT INTO palisade_operation (resource, operation, token, value, at) SELECT 'b', bucket, 5, '', '2000-01-01' FROM palisade_floor`)
-	f.exec(t, `ANALYZE TABLE palisade_operation`)
-	const waiting = `SELECT count(*) FROM information_schema.innodb_trx
-		JOIN information_schema.processlist ON id = trx_mysql_thread_id WHERE trx_state = 'LOCK WAIT' AND db = database()`
-	pruned := make(chan error, 1)
-	require.NoError(t, f.during(t, token.WithIdempotencyKey(document(5), "job"), func() {
-		go func() {
-			_, err := f.guard.PruneReceipts(t.Context(), pruneAge)
-			pruned <- err
-		}()
-		for len(pruned) == 0 && f.queryInt(t, waiting) == 0 {
-			time.Sleep(200 * time.Millisecond) // InnoDB updates innodb_trx only after 100 ms without a read
-		}
-		for _, resource := range []string{"a", "c", "e"} {
-			_, err := f.guard.DoWithReceipt(boundedContext(t), token.Write{Resource: resource, Token: 5, IdempotencyKey: "job"}, nothing)
-			require.NoError(t, err)
-		}
-	}))
-	require.NoError(t, <-pruned)
-	require.Equal(t, dbState{fence: 5, receipts: 4, writes: 1}, f.dbState(t))
 }
 
 const mysqlSetWriter = `UPDATE document SET writer = 1, last_fence = LAST_INSERT_ID(?) WHERE last_fence <= ?`

@@ -191,7 +191,7 @@ func TestGuard_OtherWritesRefuseAnotherCopy(t *testing.T) {
 		require.ErrorIs(t, f.guard.Accept(t.Context(), document(10)), sqlfence.ErrWrongTables)
 		reset := token.Reset{Resource: "document", From: 9, To: 2}
 		require.ErrorIs(t, f.guard.ResetFence(t.Context(), reset), sqlfence.ErrWrongTables)
-		_, err = f.guard.PruneReceipts(t.Context(), pruneAge)
+		_, err = f.guard.PruneReceipts(t.Context(), "", pruneAge)
 		require.ErrorIs(t, err, sqlfence.ErrWrongTables)
 		require.Equal(t, dbState{fence: 9, receipts: 1, writes: 1}, tenant.dbState(t))
 	})
