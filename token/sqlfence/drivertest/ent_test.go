@@ -2,6 +2,7 @@ package drivertest
 
 import (
 	"context"
+	"crypto/rand"
 	"database/sql"
 	"testing"
 
@@ -15,31 +16,70 @@ import (
 
 // entDriver returns an ent driver that runs all statements in tx.
 func entDriver(name string, tx *sql.Tx) dialect.Driver {
-	return entTxDriver{entsql.NewDriver(name, entsql.Conn{ExecQuerier: tx})}
+	return entTxDriver{entsql.NewDriver(name, entsql.Conn{ExecQuerier: tx}), tx}
 }
 
-type entTxDriver struct{ dialect.Driver }
-
-// Tx keeps ent in the fenced transaction when a call such as UpdateOne begins its own.
-func (d entTxDriver) Tx(context.Context) (dialect.Tx, error) { return dialect.NopTx(d), nil }
+type entTxDriver struct {
+	dialect.Driver
+	tx *sql.Tx
+}
 
 // Close does nothing, because the caller of entDriver ends the transaction.
 func (entTxDriver) Close() error { return nil }
 
-// The test makes the calls of a generated client's UpdateOne, so it needs no generated code.
-func TestGuard_Ent(t *testing.T) {
-	f := newFixture(t, targets()[0], sqlfence.Config{})
-	update := func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
-		driver := entDriver(dialect.SQLite, tx)
-		inner, err := driver.Tx(ctx)
-		require.NoError(t, err)
-		require.NoError(t, inner.Exec(ctx, incrementWrites, []any{}, nil))
-		require.NoError(t, inner.Commit())
-		return nil, driver.Close()
+// Tx sets a savepoint, so that ent stays in the fenced transaction.
+func (d entTxDriver) Tx(ctx context.Context) (dialect.Tx, error) {
+	s := &entSavepoint{entTxDriver: d, name: "ent_" + rand.Text()}
+	_, err := d.tx.ExecContext(ctx, "SAVEPOINT "+s.name)
+	return s, err
+}
+
+type entSavepoint struct {
+	entTxDriver
+	name  string
+	ended bool
+}
+
+func (s *entSavepoint) Commit() error   { return s.end("RELEASE") }
+func (s *entSavepoint) Rollback() error { return s.end("ROLLBACK TO") }
+
+func (s *entSavepoint) end(verb string) error {
+	if s.ended {
+		return sql.ErrTxDone
 	}
-	_, err := f.guard.DoWithReceipt(t.Context(), token.Write{Resource: "document", Token: 5}, update)
-	require.NoError(t, err)
-	_, err = f.guard.DoWithReceipt(t.Context(), token.Write{Resource: "document", Token: 4}, update)
-	require.ErrorIs(t, err, token.ErrStale)
-	require.Equal(t, dbState{fence: 5, writes: 1}, f.dbState(t))
+	s.ended = true
+	_, err := s.tx.Exec(verb + " SAVEPOINT " + s.name)
+	return err
+}
+
+// The test makes the calls of a generated client, so it needs no generated code.
+func TestGuard_Ent(t *testing.T) {
+	names := map[sqlfence.Dialect]string{
+		sqlfence.PostgreSQL: dialect.Postgres,
+		sqlfence.MySQL:      dialect.MySQL,
+		sqlfence.SQLite:     dialect.SQLite,
+	}
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		update := func(ctx context.Context, tx *sql.Tx) error {
+			driver := entDriver(names[f.dialect], tx)
+			beginAndWrite := func() dialect.Tx {
+				inner, err := driver.Tx(ctx)
+				require.NoError(t, err)
+				require.NoError(t, inner.Exec(ctx, incrementWrites, []any{}, nil))
+				return inner
+			}
+			committed := beginAndWrite()
+			require.NoError(t, committed.Commit())
+			require.ErrorIs(t, committed.Rollback(), sql.ErrTxDone, "a deferred Rollback must do nothing")
+
+			outer := beginAndWrite()
+			require.NoError(t, beginAndWrite().Commit())
+			require.NoError(t, outer.Rollback())
+			return driver.Close()
+		}
+		require.NoError(t, f.guard.Do(t.Context(), document(5), update))
+		require.ErrorIs(t, f.guard.Do(t.Context(), document(4), update), token.ErrStale)
+		require.Equal(t, dbState{fence: 5, writes: 1}, f.dbState(t))
+	})
 }
