@@ -73,7 +73,9 @@ var mysqlFencedUpdate = regexp.MustCompile(`(?is)\bUPDATE\b.*\bSET\b.*=\s*LAST_I
 // LAST_INSERT_ID() first, and reads it if no row changed. These statements need one
 // session, so pass a transaction if a proxy multiplexes connections.
 //
-// The conditions and other errors are those of [RequireRowsAffected].
+// On TiDB and Vitess, a stale token would look like a success, so UpdateMySQL returns
+// [ErrUnsupportedServer] without running the statement. The conditions and other errors are those
+// of [RequireRowsAffected].
 func UpdateMySQL(ctx context.Context, db Execer, query string, args ...any) error {
 	if !mysqlFencedUpdate.MatchString(query) || strings.Count(strings.ToUpper(query), "LAST_INSERT_ID") != 1 {
 		return fmt.Errorf("%w: statement must call LAST_INSERT_ID once, as in UPDATE ... SET last_fence = LAST_INSERT_ID(?) WHERE",
@@ -96,8 +98,13 @@ func UpdateMySQL(ctx context.Context, db Execer, query string, args ...any) erro
 	default:
 		return fmt.Errorf("%w: db is %T, want *sql.DB, *sql.Conn or *sql.Tx", token.ErrInvalid, db)
 	}
-	if _, err := db.ExecContext(ctx, `DO LAST_INSERT_ID(0)`); err != nil {
+	var version, comment string
+	const clearAndIdentify = `SELECT LAST_INSERT_ID(0), @@version, @@version_comment`
+	if err := db.QueryRowContext(ctx, clearAndIdentify).Scan(new(int64), &version, &comment); err != nil {
 		return fmt.Errorf("sqlfence: clear LAST_INSERT_ID: %w", err)
+	}
+	if err := checkMySQLVersion(version, comment); err != nil {
+		return err
 	}
 	err := RequireRowsAffected(db.ExecContext(ctx, query, args...))
 	if !errors.Is(err, ErrNotWritten) {

@@ -18,9 +18,15 @@ const (
 	PostgreSQL Dialect = 1 + iota
 	// SQLite is SQLite 3.35 or later.
 	SQLite
-	// MySQL is MySQL 8.0 or MariaDB 10.6 or later, with InnoDB tables. In a cluster such as Galera,
-	// all writers must use the same node.
+	// MySQL is MySQL 8.0 or MariaDB 10.6 or later, with InnoDB tables. [Migrate] and the writes
+	// return [ErrUnsupportedServer] on TiDB, on Vitess, and on a node of Galera or of multi-primary
+	// Group Replication. A [Guard] checks the server until that succeeds once, and [Fence] checks it
+	// whenever it raises a fence.
 	MySQL
+	// MySQLOneWriter is like MySQL, but accepts a node of Galera or of multi-primary Group
+	// Replication. With it, the program states that the writes of all its processes go to one node.
+	// The guard cannot verify that. If two nodes take writes, a new holder can miss a write.
+	MySQLOneWriter
 )
 
 // String returns the database's name.
@@ -32,6 +38,8 @@ func (d Dialect) String() string {
 		return "SQLite"
 	case MySQL:
 		return "MySQL"
+	case MySQLOneWriter:
+		return "MySQLOneWriter"
 	}
 	return fmt.Sprintf("Dialect(%d)", uint8(d))
 }
@@ -53,6 +61,8 @@ func isConflict(db database, err error) bool {
 // database holds the behavior that differs between dialects.
 type database interface {
 	queries() *queries
+	// checkServer returns ErrUnsupportedServer if the fence is known not to hold on the server.
+	checkServer(ctx context.Context, c Conn) error
 	// raise locks the resource's fence row until tx ends, creating it if necessary, and raises it
 	// to at least w.Token. It returns the previous state, or a conflict if the snapshot of tx is
 	// older than that. If w is stale, tx must not commit, because a new row may be below the floor.
@@ -86,8 +96,8 @@ func (d Dialect) database(idleTimeout time.Duration) database {
 		return postgres{idleTimeout: idleTimeout}
 	case SQLite:
 		return sqlite{}
-	case MySQL:
-		return mysql{}
+	case MySQL, MySQLOneWriter:
+		return &mysql{oneWriter: d == MySQLOneWriter}
 	}
 	return nil
 }

@@ -37,8 +37,8 @@
 //
 // The guard cannot detect writes that bypass it.
 //
-// All writers must use one database node. The fence relies on row locks, which clusters with
-// several writable nodes, such as Galera, do not share.
+// The fence relies on the row locks of one database node. The dialect [MySQL] refuses the servers
+// that are known to lack those; see [MySQLOneWriter] for Galera.
 //
 // A holder that pauses inside its transaction blocks the next holder until
 // PostgreSQL ends the session; see [Config.IdleTimeout]. That does not happen while the holder
@@ -47,6 +47,7 @@
 //
 // On MySQL, a deadlock or DDL ends the transaction, and later statements commit
 // one by one without a fence. Stop at the first error, and do not run DDL.
+// A Guard reports such an end as [ErrTxDone], but Fence cannot.
 //
 // End a transaction through its driver. On PostgreSQL, Fence cannot tell that the application has
 // sent COMMIT or ROLLBACK as a statement, and then protects nothing.

@@ -33,9 +33,12 @@ var (
 	// it can behind an alias of PgBouncer, every write fails until the program restarts or creates
 	// a new Guard.
 	ErrWrongTables = guard.NewNotApplied("sqlfence: wrong tables, so nothing was written")
+	// ErrUnsupportedServer reports a server on which the fence does not hold; see [MySQL]. Nothing
+	// was written.
+	ErrUnsupportedServer = guard.NewNotApplied("sqlfence: unsupported server")
 	// ErrSchema reports that the tables are newer than [SchemaVersion], or that they lack a column.
 	// In the second case, the error has the statements that add the columns.
-	ErrSchema = errors.New("sqlfence: unsupported schema")
+	ErrSchema = guard.NewNotApplied("sqlfence: unsupported schema")
 )
 
 // decodeToken decodes a stored token. Its error does not wrap token.ErrInvalid, which would blame

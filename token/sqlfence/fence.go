@@ -38,7 +38,7 @@ import (
 //   - [token.ErrInvalid] if lease is shared, of a semaphore or has an idempotency key, or another
 //     argument is invalid;
 //   - a conflict, which [Dialect.Retryable] recognizes;
-//   - [ErrCorrupt] or [ErrTxDone];
+//   - [ErrCorrupt], [ErrTxDone] or [ErrUnsupportedServer];
 //   - an error from the database or ctx (including its cause).
 //
 // If the previous holder is still writing, or has used DoConcurrent, the first Fence of a lease may
@@ -46,7 +46,7 @@ import (
 // the raised fence alone, so the retry succeeds. An earlier [Guard.Accept] avoids that conflict.
 //
 // For one key, Fence runs one statement on PostgreSQL, a second if the key has no fence yet, and
-// three more if it has to wait. It runs two on SQLite, and up to seven on MySQL.
+// three more if it has to wait. It runs two on SQLite, and up to eight on MySQL.
 func Fence(ctx context.Context, tx *sql.Tx, d Dialect, lease token.Lease) error {
 	if tx == nil {
 		return fmt.Errorf("%w: tx is nil", token.ErrInvalid)

@@ -155,7 +155,8 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 //     another fingerprint, even if the token is stale;
 //   - [token.ErrInvalid] if lease is shared or of a semaphore, or another argument is invalid;
 //   - [token.ErrUnknownOutcome] if the result of the commit is unknown;
-//   - [ErrContended], [ErrCorrupt], [ErrSchema], [ErrTxDone] or [ErrWrongTables].
+//   - [ErrContended], [ErrCorrupt], [ErrSchema], [ErrTxDone], [ErrUnsupportedServer] or
+//     [ErrWrongTables].
 //
 // Any error other than ErrUnknownOutcome and ErrTxDone means that nothing was written. The fence is
 // then unchanged too, with one exception. If the previous holder has used DoConcurrent, or keeps

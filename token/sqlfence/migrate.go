@@ -33,7 +33,8 @@ func Schema(d Dialect) string {
 // it needs only read access.
 //
 // It returns [ErrSchema] if the tables are newer than [SchemaVersion], or if it cannot add a
-// column. In the second case, the error has the statements for a role that may run them.
+// column. In the second case, the error has the statements for a role that may run them. It
+// returns [ErrUnsupportedServer] if the fence does not hold on the server.
 //
 // Migrate waits for concurrent migrations until ctx is done. To add a column, it also waits for the
 // open transactions that have an idempotency key. Meanwhile, it delays new ones for up to a second
@@ -41,6 +42,9 @@ func Schema(d Dialect) string {
 func Migrate(ctx context.Context, db *sql.DB, d Dialect) error {
 	g, err := New(db, d, Config{})
 	if err != nil {
+		return err
+	}
+	if err := g.retry(ctx, func() error { return g.database.checkServer(ctx, g.driver) }); err != nil {
 		return err
 	}
 	if err := g.createTables(ctx); err != nil {

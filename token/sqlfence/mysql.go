@@ -8,11 +8,15 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"sync/atomic"
 
 	"github.com/palisade-go/palisade/token"
 )
 
-type mysql struct{}
+type mysql struct {
+	oneWriter     bool        // whether the dialect is MySQLOneWriter
+	serverChecked atomic.Bool // whether checkServer has succeeded
+}
 
 //go:embed schema/mysql.sql
 var mysqlSchema string
@@ -73,9 +77,9 @@ const (
 	mysqlLockWaitTimeout = 1205 // ER_LOCK_WAIT_TIMEOUT
 )
 
-func (mysql) queries() *queries { return mysqlQueries }
+func (*mysql) queries() *queries { return mysqlQueries }
 
-func (mysql) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
+func (m *mysql) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
 	if _, err := tx.Exec(ctx, mysqlCreate, w.Resource, int64(w.Token)); err != nil {
 		return fence{}, err
 	}
@@ -85,6 +89,13 @@ func (mysql) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
 		return fence{}, err
 	}
 	hasRow := revision != 0 // only mysqlCreate writes zero
+	// Fence has no Guard to remember the check of the server, so it checks once for each lease. It
+	// does so before the first share lock, which TiDB may reject with an error of its own.
+	if !hasRow || isNewLease(w, column) {
+		if err := m.checkServer(ctx, tx); err != nil {
+			return fence{}, err
+		}
+	}
 	snapshotQuery := mysqlSnapshot
 	var key any = w.Resource
 	var floor sql.Null[int64]
@@ -119,8 +130,14 @@ func (mysql) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
 	return previous, err
 }
 
+// isNewLease reports whether w is above the fence in column. decodeFence reports an invalid column.
+func isNewLease(w token.Write, column any) bool {
+	var highest token.Token
+	return highest.Scan(column) == nil && w.Token > highest
+}
+
 // mark sets a savepoint, which is lost if a deadlock or DDL ends the transaction.
-func (mysql) mark(ctx context.Context, tx Conn) (id, tables string, err error) {
+func (*mysql) mark(ctx context.Context, tx Conn) (id, tables string, err error) {
 	const savepoint = "palisade_mark"
 	if err := execAll(ctx, tx, `SAVEPOINT `+savepoint); err != nil {
 		return "", "", err
@@ -129,7 +146,7 @@ func (mysql) mark(ctx context.Context, tx Conn) (id, tables string, err error) {
 	return savepoint, tables, err
 }
 
-func (mysql) checkMark(ctx context.Context, tx Conn, id string) (tables string, err error) {
+func (*mysql) checkMark(ctx context.Context, tx Conn, id string) (tables string, err error) {
 	if err := execAll(ctx, tx, `RELEASE SAVEPOINT `+id); err != nil {
 		return "", wrapNoSavepoint(err)
 	}
@@ -138,7 +155,7 @@ func (mysql) checkMark(ctx context.Context, tx Conn, id string) (tables string, 
 
 // checkActive relies on a savepoint not outlasting its statement in autocommit mode. The name
 // differs from mark's, because a write function may call Fence, which would replace that savepoint.
-func (mysql) checkActive(ctx context.Context, tx Conn) error {
+func (*mysql) checkActive(ctx context.Context, tx Conn) error {
 	return wrapNoSavepoint(execAll(ctx, tx, `SAVEPOINT palisade_active`, `RELEASE SAVEPOINT palisade_active`))
 }
 
@@ -168,15 +185,15 @@ func mysqlFindTables(ctx context.Context, tx Conn) (name string, err error) {
 }
 
 // readsLatest is false because MySQL's variables show only the isolation level of the session.
-func (mysql) readsLatest(context.Context, Conn) (bool, error) { return false, nil }
+func (*mysql) readsLatest(context.Context, Conn) (bool, error) { return false, nil }
 
-func (mysql) restart(ctx context.Context, tx Conn) error {
+func (*mysql) restart(ctx context.Context, tx Conn) error {
 	return execAll(ctx, tx, `ROLLBACK`, `SET TRANSACTION ISOLATION LEVEL READ COMMITTED`, `START TRANSACTION`)
 }
 
 // alterTable waits for one second, which is MySQL's minimum. The limit can be set only for a whole
 // session, so alterTable restores it, or else closes the connection.
-func (mysql) alterTable(ctx context.Context, db *sql.DB, statement string) error {
+func (*mysql) alterTable(ctx context.Context, db *sql.DB, statement string) error {
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return err
@@ -198,7 +215,7 @@ func (mysql) alterTable(ctx context.Context, db *sql.DB, statement string) error
 // mysqlNumber returns the number of a go-sql-driver/mysql error, or zero.
 func mysqlNumber(err error) int { return driverCode(err, "Number", "SQLState") }
 
-func (mysql) retryable(err error) bool {
+func (*mysql) retryable(err error) bool {
 	switch mysqlNumber(err) {
 	case mysqlRecordChanged,
 		mysqlLockWaitTimeout,
@@ -210,4 +227,4 @@ func (mysql) retryable(err error) bool {
 }
 
 // notCommitted matches conflicts. MySQL has no deferred constraints.
-func (m mysql) notCommitted(err error) bool { return m.retryable(err) }
+func (m *mysql) notCommitted(err error) bool { return m.retryable(err) }

@@ -93,6 +93,8 @@ RETURNING previous, registered`
 
 func (postgres) queries() *queries { return postgresQueries }
 
+func (postgres) checkServer(context.Context, Conn) error { return nil }
+
 func (p postgres) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
 	var column any
 	var registered int64

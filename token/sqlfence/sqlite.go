@@ -43,6 +43,8 @@ var sqliteQueries = func() *queries {
 
 func (sqlite) queries() *queries { return sqliteQueries }
 
+func (sqlite) checkServer(context.Context, Conn) error { return nil }
+
 func (sqlite) raise(ctx context.Context, tx Conn, w token.Write) (fence, error) {
 	var column any
 	var floor sql.Null[int64]

@@ -30,6 +30,9 @@ func (g *Guard[Tx]) transaction(ctx context.Context, level sql.IsolationLevel, w
 	}
 	tx := g.driver.Adapt(native)
 	defer tx.Rollback(ctx)
+	if err := g.database.checkServer(ctx, tx); err != nil {
+		return err
+	}
 	id, tables, err := g.database.mark(ctx, tx)
 	if err != nil {
 		return fmt.Errorf("sqlfence: begin: %w", err)

@@ -125,6 +125,9 @@ type faultyConnector struct {
 	// before, if set, is called before each statement, including BEGIN and COMMIT.
 	before func(conn driver.Conn, statement string)
 
+	// rewrite, if set, changes the text of each query.
+	rewrite func(query string) string
+
 	mu    sync.Mutex
 	at    int  // number of the failing call, from 1; zero for none
 	after bool // fail after the call takes effect
@@ -217,6 +220,9 @@ func (c *faultyConn) ExecContext(ctx context.Context, s string, args []driver.Na
 }
 
 func (c *faultyConn) QueryContext(ctx context.Context, s string, args []driver.NamedValue) (driver.Rows, error) {
+	if c.f.rewrite != nil {
+		s = c.f.rewrite(s)
+	}
 	return intercept(c, s, func() (driver.Rows, error) { return c.Conn.(driver.QueryerContext).QueryContext(ctx, s, args) })
 }
 

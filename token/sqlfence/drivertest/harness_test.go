@@ -144,7 +144,7 @@ func (tgt target) sql(statement string) string {
 	switch tgt.dialect {
 	case sqlfence.SQLite:
 		return strings.ReplaceAll(statement, "$", "?")
-	case sqlfence.MySQL:
+	case sqlfence.MySQL, sqlfence.MySQLOneWriter:
 		return placeholder.ReplaceAllString(statement, "?")
 	}
 	return statement
@@ -174,7 +174,7 @@ func newFixture(t *testing.T, tgt target, c sqlfence.Config) fixture {
 	f.db = f.connect(t)
 	require.NoError(t, sqlfence.Migrate(context.Background(), f.db, tgt.dialect))
 	tables := appTables
-	if tgt.dialect == sqlfence.MySQL {
+	if tgt.dialect == sqlfence.MySQL || tgt.dialect == sqlfence.MySQLOneWriter {
 		tables = strings.NewReplacer("TEXT", "VARBINARY(512)", " DEFERRABLE INITIALLY DEFERRED", "").Replace(tables)
 	}
 	f.execScript(t, tables)

@@ -150,7 +150,7 @@ func TestPruneReceipts_ReadsEachRowAFewTimes(t *testing.T) {
 		rowsRead func(t *testing.T, f fixture) int64
 	}{
 		{postgresAt(sql.LevelDefault), `ANALYZE palisade_operation`, postgresRowsRead},
-		{target{"MySQL", sqlfence.MySQL, sql.LevelDefault, openMySQL(nil)}, `ANALYZE TABLE palisade_operation`, mysqlRowsRead},
+		{mysqlDefault, `ANALYZE TABLE palisade_operation`, mysqlRowsRead},
 	} {
 		t.Run(server.name, func(t *testing.T) {
 			const (
