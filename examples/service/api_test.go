@@ -46,6 +46,7 @@ func TestAPI(t *testing.T) {
 		check("retry", transferBody("1", "ada", "bob", 100), http.StatusOK)
 		check("same id, other amount", transferBody("1", "ada", "bob", 200), http.StatusConflict)
 		check("same id, other sender", transferBody("1", "eve", "bob", 100), http.StatusConflict)
+		check("same id, other direction", transferBody("1", "bob", "ada", 100), http.StatusConflict)
 		check("insufficient funds", transferBody("2", "ada", "bob", 9901), http.StatusUnprocessableEntity)
 		check("whole balance", transferBody("3", "eve", "ada", 10000), http.StatusOK)
 		check("retry after funds arrive", transferBody("2", "ada", "bob", 9901), http.StatusUnprocessableEntity)

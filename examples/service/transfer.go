@@ -56,7 +56,6 @@ type transfer struct {
 // and that its retry is declined. Then money arrives, and the process resumes. Without a receipt,
 // it would apply a transfer that the caller knows as declined.
 type decision struct {
-	Transfer transfer
 	Declined string // the reason, or empty if the money has moved
 }
 
@@ -79,22 +78,26 @@ func (t transfer) execute(ctx context.Context, c *coordinator.Coordinator, s *st
 		return err
 	}
 	var d decision
+	// The guard compares the lock keys of a retry by itself, but not their order or the amount.
+	request := fmt.Appendf(nil, "%s %s %d", t.From, t.To, t.Cents)
 	// The order of the keys does not matter: opposite transfers cannot deadlock.
 	keys := []string{"account/" + t.From, "account/" + t.To}
 	err := c.DoAll(ctx, keys, func(_ context.Context, leases *coordinator.LeaseSet) error {
+		once := token.WithIdempotencyKey(leases, token.IdempotencyKey(t.ID))
+		once = token.WithFingerprint(once, request)
 		// This short transaction keeps the request's context, so it may finish after the leases are
 		// lost. That is safe, because the guard rejects it if a later holder has written.
-		receipt, err := s.guard.DoWithReceipt(ctx, token.WithIdempotencyKey(leases, token.IdempotencyKey(t.ID)), t.apply)
+		receipt, err := s.guard.DoWithReceipt(ctx, once, t.apply)
 		if err != nil {
 			return err
 		}
 		return json.Unmarshal(receipt.Value, &d)
 	}, coordinator.WithTTL(transferTTL))
 	switch {
+	case errors.Is(err, token.ErrIdempotencyKeyReused):
+		return errReusedID // the guard's error shows a lock key
 	case err != nil:
 		return err
-	case d.Transfer != t:
-		return errReusedID
 	case d.Declined != "":
 		return fmt.Errorf("%w: %s", errDeclined, d.Declined)
 	}
@@ -113,10 +116,10 @@ func (t transfer) apply(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 		return nil, err
 	}
 	if from < t.Cents {
-		return json.Marshal(decision{Transfer: t, Declined: "insufficient funds"})
+		return json.Marshal(decision{Declined: "insufficient funds"})
 	}
 	if to > math.MaxInt64-t.Cents {
-		return json.Marshal(decision{Transfer: t, Declined: "the recipient's balance would overflow"})
+		return json.Marshal(decision{Declined: "the recipient's balance would overflow"})
 	}
 	if err := writeBalance(ctx, tx, t.From, from-t.Cents); err != nil {
 		return nil, err
@@ -124,5 +127,5 @@ func (t transfer) apply(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 	if err := writeBalance(ctx, tx, t.To, to+t.Cents); err != nil {
 		return nil, err
 	}
-	return json.Marshal(decision{Transfer: t})
+	return json.Marshal(decision{})
 }
