@@ -20,8 +20,8 @@ const (
 	SQLite
 	// MySQL is MySQL 8.0 or MariaDB 10.6 or later, with InnoDB tables. [Migrate] and the writes
 	// return [ErrUnsupportedServer] on TiDB, on Vitess, and on a node of Galera or of multi-primary
-	// Group Replication. A [Guard] checks the server until that succeeds once, and [Fence] checks it
-	// whenever it raises a fence.
+	// Group Replication. A [Guard] checks the server until that succeeds once, and [Fence] checks
+	// it whenever it raises a fence.
 	MySQL
 	// MySQLOneWriter is like MySQL, but accepts a node of Galera or of multi-primary Group
 	// Replication. With it, the program states that the writes of all its processes go to one node.

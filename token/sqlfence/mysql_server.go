@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// The fence relies on InnoDB's row locks. Some servers accept MySQL's statements, but do not lock as
-// InnoDB does. In a cluster with two writable nodes, for example:
+// The fence relies on InnoDB's row locks. Some servers accept MySQL's statements, but do not lock
+// as InnoDB does. In a cluster with two writable nodes, for example:
 //
 //  1. The old holder commits a write on one node.
 //  2. Its successor raises the fence on the other node, and waits for nothing, because the nodes do
@@ -18,8 +18,8 @@ import (
 // So the dialect MySQL refuses the servers that are known to differ. It accepts all others, because
 // managed services report versions of their own.
 
-// mysqlServerVariables is a statement of its own. Each of the last four variables is missing on some
-// servers, where it would make a SELECT fail.
+// mysqlServerVariables is a statement of its own. Each of the last four variables is missing on
+// some servers, where it would make a SELECT fail.
 const mysqlServerVariables = `SHOW VARIABLES WHERE Variable_name IN ('version', 'version_comment',
 'wsrep_on', 'wsrep_provider', 'group_replication_group_name', 'group_replication_single_primary_mode')`
 

@@ -313,6 +313,11 @@ func TestDoConcurrent_Pgx(t *testing.T) {
 	pruned, err := guard.PruneFences(t.Context(), "", pruneAge)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, pruned)
+
+	f.insertPrunable(t, "order/17", 2)
+	pruned, err = guard.PruneReceipts(t.Context(), "order/", pruneAge)
+	require.NoError(t, err)
+	require.EqualValues(t, 2, pruned)
 	require.ErrorIs(t, guard.Read(t.Context(), document(5), func(context.Context, pgx.Tx) error { return nil }), token.ErrStale)
 }
 

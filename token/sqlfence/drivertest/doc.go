@@ -7,8 +7,8 @@
 //	PALISADE_TEST=integration PALISADE_POSTGRES='host=/var/run/postgresql user=postgres' go test
 //
 // It also adds the MySQL or MariaDB server in PALISADE_MYSQL, a go-sql-driver DSN
-// such as root@unix(/run/mysqld/mysqld.sock)/. One optional test uses PALISADE_MYSQL_CLUSTER, the DSN
-// of a node of Galera or of multi-primary Group Replication.
+// such as root@unix(/run/mysqld/mysqld.sock)/. One optional test uses PALISADE_MYSQL_CLUSTER,
+// the DSN of a node of Galera or of multi-primary Group Replication.
 //
 // Each test creates and drops its own schema. If a variable is unset, its tests
 // are skipped, or fail if CI is set. The mattn/go-sqlite3 tests need cgo.

@@ -32,7 +32,7 @@ func (f fixture) calls(t *testing.T, w token.Write) map[string]func() error {
 	}
 }
 
-// requireOnlyOneWriter checks a cluster's node, whose document has had no writes and has the fence 5.
+// requireOnlyOneWriter checks a cluster's node. Its document must have the fence 5, and no writes.
 func (f fixture) requireOnlyOneWriter(t *testing.T) {
 	f.dialect = sqlfence.MySQL
 	f.guard = newGuard(t, f.target, f.db, sqlfence.Config{})
