@@ -29,6 +29,7 @@ type clusterView struct {
 	cancel     context.CancelCauseFunc
 	superseded atomic.Bool
 
+	detector        detector
 	earlierSwitches uint64 // of previous views
 }
 
@@ -36,6 +37,7 @@ func (c *Coordinator) view() *clusterView { return c.current.Load() }
 
 func (c *Coordinator) newView() *clusterView {
 	v := &clusterView{c: c, pacer: router.NewPacer(max(3, runtime.GOMAXPROCS(0))), started: make(chan struct{})}
+	v.detector = detector{view: v, waits: map[*nestedWait]struct{}{}}
 	v.accepting, v.cancel = context.WithCancelCause(c.accepting)
 	return v
 }

@@ -1,16 +1,11 @@
 package coordinator
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/callerside/deadlock"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -111,63 +106,4 @@ func leaseRefs(leases []*leaseState) (refs []statemachine.LeaseRef) {
 		s.mu.Unlock()
 	}
 	return refs[:min(len(refs), statemachine.MaxHolding)]
-}
-
-// waitNested is like wait, but also cancels the call if it is the victim of a deadlock.
-// leases are those that the caller holds.
-func (cl *call) waitNested(ctx context.Context, leases []*leaseState) callResult {
-	detecting, stop := context.WithCancel(cl.group.view.accepting)
-	defer stop()
-	found := make(chan error, 1)
-	// goBackground fails only if the coordinator is closing. cl.wait then returns that error.
-	_ = cl.group.c.goBackground(func() {
-		delay := deadlock.Timeout
-		for wait.Sleep(detecting, delay) {
-			next, err := cl.detectDeadlock(detecting, leases)
-			if err != nil {
-				found <- err
-				return
-			}
-			delay = next
-		}
-	})
-	return cl.wait(ctx, found)
-}
-
-// deadlockReadElections is the number of election timeouts after which deadlock detection
-// continues without a group. A waiter that claims a lease in a group without a quorum would
-// otherwise stop the detection of cycles in the other groups.
-const deadlockReadElections = 4
-
-// detectDeadlock returns an error if the call is a victim, or else the time until the next check.
-func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.Duration, error) {
-	// A cycle needs both a wait by the caller and a wait for the caller. This process knows of
-	// each without asking the groups, so it reads their queues only if there are both.
-	queued := cl.queued.Load()
-	contended := func(s *leaseState) bool { return wait.IsClosed(s.contendedChan()) }
-	if queued == nil || !slices.ContainsFunc(leases, contended) {
-		return deadlock.Timeout, nil
-	}
-	groups := cl.group.view.groups
-	readQueues := func(id statemachine.GroupID, requests []statemachine.OwnedLease) ([]statemachine.WaitQueue, error) {
-		// id comes from the leases that another process claims to hold. A faulty client can
-		// name a group that does not exist.
-		if id < 1 || id > statemachine.GroupID(len(groups)) {
-			return nil, nil
-		}
-		ctx, cancel := context.WithTimeout(ctx, deadlockReadElections*cl.group.c.effectiveElectionTimeout())
-		defer cancel()
-		result, err := groups[id-1].route.Query(ctx, protocol.Query{Linearizable: true, WaitQueues: &protocol.WaitQueuesQuery{Requests: requests}})
-		return result.WaitQueues, err
-	}
-	self := statemachine.LeaseRef{Group: cl.group.id, Lease: queued.Lease}
-	cycle, next := deadlock.Detect(self, cl.group.route.Owner(), leaseRefs(leases), readQueues)
-	if cycle == nil {
-		return next, nil
-	}
-	err := new(DeadlockError)
-	for _, step := range cycle {
-		err.Cycle = append(err.Cycle, DeadlockWait{Process: processOf(step.Process), Key: step.Key, Held: step.Held})
-	}
-	return 0, err
 }

@@ -12,6 +12,7 @@ type worklist struct {
 	pending map[statemachine.GroupID][]statemachine.OwnedLease
 	seen    map[ownedRef]bool
 	added   map[statemachine.Process]int // by process without its Instance
+	total   int                          // the sum of added
 }
 
 // add adds requests of the given process, except those that were added before. Like
@@ -20,15 +21,25 @@ type worklist struct {
 func (l *worklist) add(process statemachine.Process, owner statemachine.Owner, refs ...statemachine.LeaseRef) {
 	process.Instance = ""
 	for _, ref := range refs {
-		if l.added[process] >= maxRequests-len(l.seen) {
+		if l.added[process] >= maxRequests-l.total {
 			return
 		}
-		if id := (ownedRef{ref, owner}); !l.seen[id] {
-			l.seen[id] = true
+		if l.push(owner, ref) {
 			l.added[process]++
-			l.pending[ref.Group] = append(l.pending[ref.Group], statemachine.OwnedLease{Lease: ref.Lease, Owner: owner})
+			l.total++
 		}
 	}
+}
+
+// push adds a request without counting it. It reports false if that was added before.
+func (l *worklist) push(owner statemachine.Owner, ref statemachine.LeaseRef) bool {
+	id := ownedRef{ref, owner}
+	if l.seen[id] {
+		return false
+	}
+	l.seen[id] = true
+	l.pending[ref.Group] = append(l.pending[ref.Group], statemachine.OwnedLease{Lease: ref.Lease, Owner: owner})
+	return true
 }
 
 // take removes and returns the requests for one read of a group.
@@ -42,28 +53,22 @@ func (l *worklist) take(group statemachine.GroupID) []statemachine.OwnedLease {
 	return requests
 }
 
-// collect reads the waiters that depend on the given leases, directly or indirectly.
-func collect(owner statemachine.Owner, leases []statemachine.LeaseRef, read Read) *graph {
+// collect reads the waiters that depend on the leases of requests, directly or indirectly.
+func collect(owner statemachine.Owner, requests []Request, read func(statemachine.GroupID, []statemachine.OwnedLease) []statemachine.WaitQueue) *graph {
 	g := &graph{waiters: map[statemachine.LeaseRef]*waiter{}, leases: map[ownedRef]*lease{}, byKey: map[string]*queue{}}
 	work := &worklist{
 		pending: map[statemachine.GroupID][]statemachine.OwnedLease{},
 		seen:    map[ownedRef]bool{},
 		added:   map[statemachine.Process]int{},
 	}
-	work.add(statemachine.Process{}, owner, leases...)
-	failed := map[statemachine.GroupID]bool{}
+	for _, r := range requests {
+		for _, held := range r.Holding {
+			work.push(owner, held)
+		}
+	}
 	for len(work.pending) > 0 {
 		for _, group := range slices.Sorted(maps.Keys(work.pending)) {
-			requests := work.take(group)
-			if failed[group] {
-				continue
-			}
-			queues, err := read(group, requests)
-			if err != nil {
-				failed[group] = true
-				continue
-			}
-			for _, wq := range queues {
+			for _, wq := range read(group, work.take(group)) {
 				g.addQueue(group, wq, work)
 			}
 		}
@@ -80,7 +85,7 @@ func (g *graph) addQueue(group statemachine.GroupID, wq statemachine.WaitQueue, 
 		q.Holders = append(q.Holders, wq.Holders...)
 		return
 	}
-	q := &queue{WaitQueue: wq, group: group}
+	q := &queue{WaitQueue: wq, vertex: g.newVertex(), group: group}
 	g.byKey[q.Key] = q
 	g.queues = append(g.queues, q)
 	for _, w := range q.Waiters {
@@ -97,13 +102,11 @@ func (g *graph) addWaiter(q *queue, wait statemachine.Wait) {
 	ref := q.ref(wait.ID)
 	w := g.waiters[ref]
 	if w == nil {
-		w = &waiter{ref: ref, nested: wait.Nested}
+		w = &waiter{vertex: g.newVertex(), ref: ref, nested: wait.Nested}
 		g.waiters[ref] = w
+		g.ordered = append(g.ordered, w)
 		for _, held := range wait.Holding {
-			l := g.lease(held, wait.Owner)
-			l.keepers = append(l.keepers, w)
-			w.holding = append(w.holding, l)
-			l.blockedKeepers++
+			w.holding = append(w.holding, g.lease(held, wait.Owner))
 		}
 	}
 	w.blockedQueues++
@@ -115,7 +118,7 @@ func (g *graph) addWaiter(q *queue, wait statemachine.Wait) {
 func (g *graph) lease(ref statemachine.LeaseRef, owner statemachine.Owner) *lease {
 	id := ownedRef{ref, owner}
 	if g.leases[id] == nil {
-		g.leases[id] = new(lease)
+		g.leases[id] = &lease{vertex: g.newVertex()}
 	}
 	return g.leases[id]
 }

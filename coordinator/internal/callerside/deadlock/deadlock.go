@@ -1,9 +1,10 @@
 // Package deadlock detects cycles among nested acquires.
 //
 // An acquire is nested if its caller already holds leases, which it cannot release while it waits.
-// A waiting request lists those leases. To check its own request, a process reads the queues of
-// those leases, then the queues of the leases that the waiters there hold, and so on. Any cycle
-// through the request lies within the resulting graph.
+// A waiting request lists those leases. To check its own requests, a process reads the queues of
+// their leases, then the queues of the leases that the waiters there hold, and so on. Any cycle
+// through one of the requests lies within the resulting graph. One reading serves all of them, and
+// is analyzed in about linear time.
 //
 // An AcquireAll that waits in one group also lists its leases in the earlier groups, because it
 // can be part of another caller's cycle. That alone does not make it nested, and only nested
@@ -34,6 +35,7 @@ package deadlock
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -44,12 +46,13 @@ import (
 // checks. The value is the default of PostgreSQL's deadlock_timeout.
 const Timeout = time.Second
 
-// victimInterval is the time allowed for one victim to cancel its request. Overlapping cycles
+// VictimInterval is the time allowed for one victim to cancel its request. Overlapping cycles
 // can need many victims, which would otherwise take one Timeout each.
-const victimInterval = 50 * time.Millisecond
+const VictimInterval = 50 * time.Millisecond
 
-// maxRequests bounds the number of requests whose queues are read. One tenant can use half of it.
-// Omitting requests can hide a deadlock, but cannot create one.
+// maxRequests bounds the number of requests whose queues are read, besides the leases of the
+// process's own waiters. One tenant can use half of it. Omitting requests can hide a deadlock, but
+// cannot create one.
 const maxRequests = 8192
 
 // maxRead is the maximum number of requests in one call of Read.
@@ -69,56 +72,41 @@ type Step struct {
 	Held    bool // the next caller holds Key
 }
 
-// Detect returns a cycle that starts at self if self must be canceled to end a deadlock.
-// Otherwise it returns nil and the time until the next check. holding lists the leases of self's
-// caller, and owner is its process. Detect finds no cycle through a group whose read fails.
+// A Request is a queued, nested request of the process that runs the detector.
+type Request struct {
+	Ref     statemachine.LeaseRef
+	Holding []statemachine.LeaseRef // the leases of its caller
+}
+
+// Detect returns a cycle for each of requests that must be canceled to end a deadlock. The cycle
+// starts at that request. owner is the process of the requests, and next is the time until it
+// should check again. Detect finds no cycle through a group whose read fails, and does not read
+// that group again.
 //
 // The reads are not atomic, so Detect reads a cycle twice. IDs are never reused, and
 // a request that waits during both reads has therefore waited in between.
-func Detect(self statemachine.LeaseRef, owner statemachine.Owner, holding []statemachine.LeaseRef, read Read) (cycle []Step, next time.Duration) {
-	cycle, next = detectOnce(self, owner, holding, read)
-	if cycle == nil {
-		return nil, next
-	}
-	if again, next := detectOnce(self, owner, holding, read); !slices.Equal(cycle, again) {
-		return nil, next
-	}
-	return cycle, next
-}
-
-// detectOnce is Detect with a single reading of the graph.
-func detectOnce(self statemachine.LeaseRef, owner statemachine.Owner, holding []statemachine.LeaseRef, read Read) ([]Step, time.Duration) {
-	g := collect(owner, holding, read)
-	if g.waiters[self] == nil {
-		return nil, Timeout
-	}
-	g.reduce()
-	for _, q := range g.queues {
-		g.addEdges(q)
-	}
-	cycle, holders := g.waiters[self].findCycle()
-	if cycle == nil {
-		return nil, Timeout
-	}
-	// The victim is the nested request with the highest ID among those whose caller holds a key in
-	// a cycle. Canceling a request that is merely queued in a cycle would not end it, and only
-	// nested requests run the detector. self is thus the victim unless one of the candidates,
-	// which have higher IDs, is in a cycle too.
-	var candidates []*waiter
-	for _, w := range holders {
-		if w.nested && compare(w.ref, self) > 0 {
-			candidates = append(candidates, w)
+func Detect(owner statemachine.Owner, requests []Request, read Read) (cycles map[statemachine.LeaseRef][]Step, next time.Duration) {
+	failed := map[statemachine.GroupID]bool{}
+	readAvailable := func(group statemachine.GroupID, leases []statemachine.OwnedLease) []statemachine.WaitQueue {
+		if failed[group] {
+			return nil
 		}
-	}
-	for _, w := range candidates {
-		if other, _ := w.findCycle(); other != nil {
-			// w goes first, but self may be in a cycle that remains. Check again when each
-			// candidate has had time to cancel its request. Because of the cap at Timeout, only
-			// the next few victims check early, which bounds the additional reads.
-			return nil, min(Timeout, time.Duration(len(candidates))*victimInterval)
+		queues, err := read(group, leases)
+		if err != nil {
+			failed[group] = true
+			return nil
 		}
+		return queues
 	}
-	return cycle, Timeout
+	cycles, next = collect(owner, requests, readAvailable).victimsAmong(requests)
+	if len(cycles) == 0 {
+		return cycles, next
+	}
+	again, next := collect(owner, requests, readAvailable).victimsAmong(requests)
+	maps.DeleteFunc(cycles, func(victim statemachine.LeaseRef, cycle []Step) bool {
+		return !slices.Equal(cycle, again[victim])
+	})
+	return cycles, next
 }
 
 func compare(a, b statemachine.LeaseRef) int {

@@ -174,18 +174,31 @@ func (c *cluster) detect(caller string, read Read) []Step {
 }
 
 func (c *cluster) detectRequest(r *request, read Read) []Step {
-	cycle, _ := Detect(r.ref, clientOf(r.caller).owner, r.Holding, read)
-	return cycle
+	cycles, _ := Detect(clientOf(r.caller).owner, []Request{{r.ref, r.Holding}}, read)
+	return cycles[r.ref]
 }
 
-// verdicts checks all nested requests and returns the cycles of the victims.
-func (c *cluster) verdicts() (cycles [][]Step) {
+// nestedRequests returns the nested requests, which must belong to the first client.
+func (c *cluster) nestedRequests() (requests []Request) {
 	for _, r := range c.requests {
-		if !r.Nested {
-			continue
+		if r.Nested {
+			requests = append(requests, Request{r.ref, r.Holding})
 		}
-		if cycle := c.detectRequest(r, c.read); cycle != nil {
-			require.Equal(c.t, r.ref, cycle[0].Request)
+	}
+	return requests
+}
+
+// verdicts checks all nested requests and returns the cycles of the victims. The victims must be the
+// same whether the requests are checked together or one by one, as in separate processes.
+func (c *cluster) verdicts() (cycles [][]Step) {
+	requests := c.nestedRequests()
+	together, _ := Detect(clients[0].owner, requests, c.read)
+	for _, r := range requests {
+		cycle := together[r.Ref]
+		alone := c.detectRequest(c.request(r.Ref), c.read)
+		require.Len(c.t, cycle, len(alone), "request %v, script: %s", r.Ref, strings.Join(c.script, "; "))
+		if cycle != nil {
+			require.Equal(c.t, r.Ref, cycle[0].Request)
 			cycles = append(cycles, cycle)
 		}
 	}
@@ -259,6 +272,7 @@ func TestDetect(t *testing.T) {
 		{"semaphore with too few permits", "P a:2; R a:1; Q b; P b; Q a:2", "P b, Q a"},
 		{"semaphore with a large request ahead", "P a:1; W a:3; Q b; P b; Q a:1", "P b, Q a"},
 		{"semaphore exhausted by waiters", "P a:1; Q a:1; R a:1; P a:1; Q a:1; R a:1", "R a"},
+		{"semaphore behind another deadlock", "P c:1; Q c:2; Q a1; R a2; Q a2; R a1; P c:1", "R a1, Q a2"},
 		{"key reserved by a multi-key request", "P a1; M a1 a2; P a2", "P a2, M a1"},
 		{"queued request is not the victim", "P a1; Q b1; M c; M b1 b2; P b2; Q a1", "P b2, M b1, Q a1"},
 		{"AcquireAll is not the victim", "P b; M a; M + b; P a", "P a, M b"},
@@ -341,8 +355,13 @@ func TestDetect_PhantomCycle(t *testing.T) {
 	}
 	c, read := start()
 	p := c.byCaller["P"][1]
-	cycle, _ := detectOnce(p.ref, clients[0].owner, p.Holding, read)
-	require.Len(t, cycle, 3)
+	requests := []Request{{p.ref, p.Holding}}
+	firstReading := collect(clients[0].owner, requests, func(g statemachine.GroupID, ids []statemachine.OwnedLease) []statemachine.WaitQueue {
+		queues, _ := read(g, ids)
+		return queues
+	})
+	cycles, _ := firstReading.victimsAmong(requests)
+	require.Len(t, cycles[p.ref], 3)
 	c, read = start()
 	require.Nil(t, c.detect("P", read))
 }

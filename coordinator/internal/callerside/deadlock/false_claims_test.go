@@ -113,7 +113,7 @@ func TestDetect_FalseClaimInUnavailableGroup(t *testing.T) {
 		}
 		return c.read(g, ids)
 	}), 2)
-	require.Equal(t, 2, failures, "each reading of the graph waits for the group once")
+	require.Equal(t, 1, failures, "both readings of the graph together wait for the group once")
 }
 
 // The victims are the same whether or not the requests of X claim the leases of others.
