@@ -479,8 +479,7 @@ func TestObserver_PropagatesHolderTrace(t *testing.T) {
 	})
 }
 
-// Regression test: log replay starts before Open returns, and used to panic
-// because event dispatch was not yet initialized.
+// Log replay starts before Open returns, so the dispatch of events must be ready by then.
 func TestObserver_LogReplayDuringOpen(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const groups = 32 // the first groups replay while the last ones open

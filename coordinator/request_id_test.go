@@ -160,8 +160,7 @@ func TestRequestID_DeadlockIsDetectedPerCaller(t *testing.T) {
 	})
 }
 
-// Regression test: Acquire returned a shared lease that another caller had
-// already released.
+// Acquire must not return a lease that another caller with the same ID has already released.
 func TestRequestID_DoesNotReturnReleasedLease(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		_, n := r.setup(t, 1, oneGroup)

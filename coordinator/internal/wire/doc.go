@@ -26,7 +26,8 @@
 //
 // That includes the types of packages protocol, statemachine and catalog. Go names may change. A
 // key, its type and the meaning of its values may not, and the key of a removed field is not
-// reused.
+// reused. So a gap in the keys must not be filled, because an earlier build may have used that key.
+// A new field takes a key above all that its struct has ever had.
 //
 // # Compatibility
 //

@@ -35,7 +35,7 @@ func (p *peer) resign() time.Duration {
 	return time.Since(start)
 }
 
-// Regression test: a transfer to a member that was down stalled the group until
+// A leader must not transfer to a member that cannot take over, because the group would stall until
 // the next election.
 func TestStepDown_AvoidsUnsuitablePeer(t *testing.T) {
 	for name, fault := range map[string]func(c *cluster, p *peer){
