@@ -28,13 +28,14 @@ jobs:
 
   build-modules:
     runs-on: ubuntu-latest
-    timeout-minutes: 20
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
           cache-dependency-path: "**/go.sum"
+      - uses: mamba-org/setup-micromamba@v2 # for golangci-lint
       - run: bash .ci/run build_modules
 
   nightly:
