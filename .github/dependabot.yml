@@ -13,7 +13,6 @@ updates:
     # their oldest versions; see "Dependencies" in CONTRIBUTING.md.
     allow:
       - dependency-name: github.com/cockroachdb/pebble/v2 # stores the Raft log
-      - dependency-name: github.com/cockroachdb/swiss # each release of Go needs a newer one
 
   - package-ecosystem: github-actions
     directory: /
