@@ -231,7 +231,7 @@ func TestChain_RejectsHostileChains(t *testing.T) {
 			{"200 certificates", slices.Repeat(copied[:1], 200), "TLS handshake exceeds"},
 			{"forged issuer", issuedBelow(t, forgedIssuer(t, root), 1, dialerID), "unknown authority"},
 			{"copied chain", copied, "invalid signature"},
-			{"URIs", withJunk(func(c *x509.Certificate) { c.URIs = slices.Repeat([]*url.URL{{}}, 500) }), tooLarge},
+			{"URIs", withJunk(func(c *x509.Certificate) { c.URIs = slices.Repeat([]*url.URL{{Scheme: "a", Opaque: "b"}}, 500) }), tooLarge},
 			{"DNS names", withJunk(func(c *x509.Certificate) { c.DNSNames = slices.Repeat([]string{"a"}, 2000) }), tooLarge},
 			{"constraints", withJunk(func(c *x509.Certificate) { c.ExcludedDNSDomains = slices.Repeat([]string{"a"}, 1500) }), tooLarge},
 			{"subject", withJunk(func(c *x509.Certificate) { c.Subject.Country = slices.Repeat([]string{"a"}, 350) }), tooLarge},
