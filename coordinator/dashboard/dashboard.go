@@ -21,8 +21,8 @@
 // [coordinator.Coordinator.Live]. A member adds what keeps its replicas from voting, and the
 // diagnosis of palisadectl status, from its own view of the cluster.
 //
-// Anyone who can reach the handler can see keys and request IDs. Use
-// [Options.Authorize] to restrict access.
+// The pages and their JSON show keys and request IDs, so by default only local callers
+// get them. See [Options.Authorize].
 //
 // # Endpoints
 //
@@ -67,9 +67,16 @@ import (
 
 // Options configures a [Dashboard]. The zero value is ready to use.
 type Options struct {
-	// Authorize is called for every request. If it returns an error, the response is
-	// 403 Forbidden and does not include the error. If Authorize is nil, all
-	// requests are allowed.
+	// Authorize decides who sees the dashboard. It is called for every request. If it returns
+	// an error, the response is 403 Forbidden and does not include the error.
+	//
+	// If Authorize is nil, only local requests are allowed. A local request comes from 127.0.0.1
+	// or ::1, has one of those or localhost as its Host, and has no forwarding header such as
+	// X-Forwarded-For. Requests through kubectl port-forward are local. Those through a port
+	// that Docker publishes, or through an ingress, are not. A proxy on the same machine that
+	// rewrites Host and adds no such header makes its callers look local.
+	//
+	// If your own middleware authenticates the callers, set a function that returns nil.
 	Authorize func(*http.Request) error
 	// ShowMetadata displays the metadata of leases and waiters, which is hidden by
 	// default because it may be sensitive.
@@ -135,8 +142,8 @@ func (d *Dashboard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Content-Security-Policy", policy)
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "no-referrer")
-	if d.options.Authorize != nil && d.options.Authorize(r) != nil {
-		http.Error(w, "forbidden", http.StatusForbidden)
+	if err := d.authorize(r); err != nil {
+		http.Error(w, err.Error(), http.StatusForbidden)
 		return
 	}
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {

@@ -107,7 +107,7 @@ func (s *site) enqueue(node, requests int, keys ...string) {
 // get requests a path, which is relative to a dashboard mounted under a prefix.
 func get(dashboard *Dashboard, path string) (status int, header http.Header, body string) {
 	resp := httptest.NewRecorder()
-	http.StripPrefix("/some/where", dashboard).ServeHTTP(resp, httptest.NewRequest(http.MethodGet, "/some/where/"+path, nil))
+	http.StripPrefix("/some/where", dashboard).ServeHTTP(resp, testutil.LocalRequest("/some/where/"+path))
 	return resp.Code, resp.Header(), resp.Body.String()
 }
 
@@ -784,7 +784,7 @@ func BenchmarkPage(b *testing.B) {
 	for _, leases := range []int{100, 100_000} {
 		s := newSite(b, 1, Options{}, realTime)
 		s.fill(leases)
-		request := httptest.NewRequest(http.MethodGet, "/", nil)
+		request := testutil.LocalRequest("/")
 		b.Run(fmt.Sprintf("%d leases", leases), func(b *testing.B) {
 			b.ReportAllocs()
 			for range b.N {

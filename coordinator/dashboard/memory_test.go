@@ -19,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // stalledWriter is the ResponseWriter of a client that does not read.
@@ -56,7 +57,7 @@ func TestDashboard_LimitsConcurrentPages(t *testing.T) {
 		defer cancel()
 		for i := range maxRunning + maxWaiting {
 			w := &stalledWriter{ResponseRecorder: httptest.NewRecorder(), stalled: &stalled}
-			go s.dashboard.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, paths[i%len(paths)], nil))
+			go s.dashboard.ServeHTTP(w, testutil.LocalRequest(paths[i%len(paths)]).WithContext(ctx))
 		}
 		synctest.Wait()
 		require.EqualValues(t, maxRunning, stalled.Load())

@@ -2,11 +2,11 @@ package observe_test
 
 import (
 	"context"
+	"crypto/subtle"
 	"database/sql"
 	"errors"
 	"log"
 	"net/http"
-	"net/netip"
 	"os"
 	"os/signal"
 	"sync/atomic"
@@ -36,16 +36,20 @@ func ExampleInstall() {
 	}
 }
 
-// This example shows the dashboard only to local connections, such as those of kubectl
-// port-forward.
+// This example shows the dashboard to callers on any host who send a secret, such as a proxy that
+// has authenticated its user.
 func ExampleOptions() {
 	cfg := member.Config{Dir: "locks", Size: 1}
+	secret := []byte(os.Getenv("DASHBOARD_SECRET"))
+	if len(secret) == 0 {
+		log.Fatal("DASHBOARD_SECRET is not set")
+	}
 
 	var options observe.Options
 	options.Dashboard.Authorize = func(r *http.Request) error {
-		peer, err := netip.ParseAddrPort(r.RemoteAddr)
-		if err != nil || !peer.Addr().IsLoopback() {
-			return errors.New("not a local connection")
+		sent := []byte(r.Header.Get("Dashboard-Secret"))
+		if subtle.ConstantTimeCompare(sent, secret) != 1 {
+			return errors.New("wrong secret")
 		}
 		return nil
 	}

@@ -12,9 +12,9 @@
 //
 // # Access
 //
-// The dashboard shows keys, request IDs and the names of their holders. In Kubernetes, a port that
-// serves probes is reachable from the whole pod network, unless a NetworkPolicy restricts it. If
-// keys are sensitive, set Authorize in [Options.Dashboard]. It does not apply to the probes and
+// The dashboard shows keys, request IDs and the names of their holders, so by default it serves
+// only local callers, such as those of kubectl port-forward. To admit other callers,
+// set Authorize in [Options.Dashboard]. It does not apply to the probes and
 // metrics. Those contain only the keys of elections, which NormalizeKey in [Options.Logs] can hide.
 package observe
 
@@ -40,8 +40,8 @@ import (
 
 // Options configures [Install]. The zero value is ready to use.
 type Options struct {
-	// Dashboard configures the dashboard. Unless its Authorize is set, anyone who can reach the
-	// handler can see the keys in use.
+	// Dashboard configures the dashboard. Unless its Authorize is set, the dashboard serves only
+	// local callers; see [dashboard.Options].
 	Dashboard dashboard.Options
 
 	// Logs configures the log of lock events.

@@ -33,7 +33,7 @@ func TestMain(m *testing.M) { harness.Main(m) }
 
 func get(h http.Handler, path string) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
-	h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
+	h.ServeHTTP(w, testutil.LocalRequest(path))
 	return w
 }
 
@@ -438,6 +438,21 @@ func TestHandler_Paths(t *testing.T) {
 			require.NoError(t, err)
 			assert.Equal(t, mount.pattern+"dashboard/", to.Path, "redirect from %q in %v", path, mount)
 		}
+	}
+}
+
+func TestHandler_RefusesOnlyDashboardToOtherHosts(t *testing.T) {
+	h := observe.Install(new([]coordinator.Observer), observe.Options{})
+	for path, want := range map[string]int{
+		"/dashboard/":     http.StatusForbidden,
+		"/dashboard/json": http.StatusForbidden,
+		"/livez":          http.StatusOK,
+		"/readyz":         http.StatusServiceUnavailable,
+		"/metrics":        http.StatusOK,
+	} {
+		response := httptest.NewRecorder()
+		h.ServeHTTP(response, httptest.NewRequest(http.MethodGet, path, nil)) // from 192.0.2.1
+		assert.Equal(t, want, response.Code, path)
 	}
 }
 

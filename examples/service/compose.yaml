@@ -23,6 +23,9 @@ x-environment: &environment
 x-service-environment: &service-environment
   <<: *environment
   DATABASE_URL: postgres://ledger:ledger@postgres:5432/ledger?sslmode=disable&lock_timeout=10s
+  # Requests to a published port do not come from the container's localhost. The ports
+  # below are published only on the host's 127.0.0.1.
+  DASHBOARD_PUBLIC: "true"
 
 # This name resolves to all containers of the service "member".
 x-seeds: &seeds member:7400

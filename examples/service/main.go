@@ -3,9 +3,10 @@
 //
 // It has no flags, and reads these variables:
 //
-//	DATABASE_URL  the PostgreSQL database; in development mode, the default is a SQLite file
-//	API_ADDR      the address for the application's requests (default :8000)
-//	HTTP_ADDR     the address for probes, metrics and the dashboard (default :8080)
+//	DATABASE_URL      the PostgreSQL database; in development mode, the default is a SQLite file
+//	API_ADDR          the address for the application's requests (default :8000)
+//	HTTP_ADDR         the address for probes, metrics and the dashboard (default :8080)
+//	DASHBOARD_PUBLIC  "true" shows the dashboard to all who reach HTTP_ADDR, not only to localhost
 //
 // The PALISADE_ variables make it a member or a client; see member.OpenOrConnect.
 package main
@@ -74,8 +75,12 @@ func run(ctx context.Context) error {
 
 	// 1. The probes, which must answer while the coordinator opens and closes. They share a port
 	// with the metrics and the dashboard, which the application's callers must not see.
+	options := observe.Options{Ready: s.ready}
+	if os.Getenv("DASHBOARD_PUBLIC") == "true" {
+		options.Dashboard.Authorize = func(*http.Request) error { return nil }
+	}
 	var observers []coordinator.Observer
-	probes := observe.Install(&observers, observe.Options{Ready: s.ready})
+	probes := observe.Install(&observers, options)
 	probeServer := &http.Server{Handler: probes, ReadHeaderTimeout: readTimeout}
 	go func() { _ = probeServer.Serve(probeListener) }() // if this fails, so does the liveness probe
 	defer probeServer.Close()

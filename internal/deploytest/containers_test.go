@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -131,6 +132,10 @@ func TestContainers_Compose(t *testing.T) {
 		require.NoError(c, err)
 		require.Equal(c, "t\n", written)
 	})
+	response, err := http.Get("http://localhost:8080/") // the client's dashboard
+	require.NoError(t, err)
+	defer response.Body.Close()
+	require.Equal(t, http.StatusOK, response.StatusCode)
 }
 
 // buildImage returns the name of an image that the nodes can run.

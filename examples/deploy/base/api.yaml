@@ -2,7 +2,6 @@
 # kustomization.yaml.
 #
 # Callers must not use the headless Service "ledger", which also lists pods that are not ready.
-# Do not add port 8080 here: the dashboard shows keys and has no authentication.
 apiVersion: v1
 kind: Service
 metadata:

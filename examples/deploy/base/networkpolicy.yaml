@@ -18,8 +18,7 @@ spec:
       ports:
         - port: 7400
 ---
-# Port 8080 serves the dashboard too, which shows keys and has no authentication. This is
-# a separate policy, so that an overlay can name another namespace for Prometheus.
+# This is a separate policy, so that an overlay can name another namespace for Prometheus.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

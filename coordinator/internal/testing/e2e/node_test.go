@@ -488,7 +488,7 @@ type ProcessUsage struct {
 func (n *Node) Usage(_ Empty, u *ProcessUsage) error {
 	for _, path := range []string{"/metrics", "/dashboard/"} {
 		response := httptest.NewRecorder()
-		n.observed.ServeHTTP(response, httptest.NewRequest(http.MethodGet, path, nil))
+		n.observed.ServeHTTP(response, testutil.LocalRequest(path))
 		if response.Code != http.StatusOK {
 			return fmt.Errorf("GET %s: status %d", path, response.Code)
 		}
