@@ -32,13 +32,12 @@ type topK struct {
 type keyCounter struct {
 	key         string
 	sum, excess int64
-	busy        int64 // see Key.Busy
-	index       int   // in the heap
+	index       int // in the heap
 }
 
 func newTopK() *topK { return &topK{byKey: make(map[string]*keyCounter, topKCounters)} }
 
-func (t *topK) add(key string, weight int64) *keyCounter {
+func (t *topK) add(key string, weight int64) {
 	c := t.byKey[key]
 	switch {
 	case c != nil:
@@ -50,12 +49,20 @@ func (t *topK) add(key string, weight int64) *keyCounter {
 		c = t.counters[0]
 		delete(t.byKey, c.key)
 		c.key, c.excess = key, c.sum
-		c.busy = 0
 		t.byKey[key] = c
 	}
 	c.sum += weight
 	heap.Fix(t, c.index)
-	return c
+}
+
+// lowerBound returns the part of a key's sum that is known to be its own, or 0 if the key is not
+// tracked.
+func (t *topK) lowerBound(key string) int64 {
+	c := t.byKey[key]
+	if c == nil {
+		return 0
+	}
+	return c.sum - c.excess
 }
 
 func (t *topK) Len() int           { return len(t.counters) }
@@ -70,16 +77,40 @@ func (t *topK) Push(c any) {
 }
 func (t *topK) Pop() any { panic("unreachable") }
 
+// periodUsage holds the uses of keys in one period.
+//
+// Busy uses have counters of their own. Otherwise, frequent uses of many free keys would take the
+// counter of a contended key, which is used rarely because its callers wait.
+type periodUsage struct {
+	weights *topK
+	busy    *topK
+}
+
+func newPeriodUsage() periodUsage { return periodUsage{weights: newTopK(), busy: newTopK()} }
+
+// keys returns each tracked key once.
+func (p periodUsage) keys() (keys []HotKey) {
+	for name := range p.weights.byKey {
+		keys = append(keys, HotKey{Name: name, Weight: p.weights.lowerBound(name), Busy: p.busy.lowerBound(name)})
+	}
+	for name := range p.busy.byKey {
+		if p.weights.byKey[name] == nil {
+			keys = append(keys, HotKey{Name: name, Busy: p.busy.lowerBound(name)})
+		}
+	}
+	return keys
+}
+
 // HotKeyTracker sums a weight per key over the current and the previous period. It is not safe for
 // concurrent use.
 type HotKeyTracker struct {
 	start             time.Time // start of the current period
-	current, previous *topK
+	current, previous periodUsage
 }
 
 // NewHotKeyTracker returns an empty Tracker.
 func NewHotKeyTracker() *HotKeyTracker {
-	return &HotKeyTracker{current: newTopK(), previous: newTopK()}
+	return &HotKeyTracker{current: newPeriodUsage(), previous: newPeriodUsage()}
 }
 
 // rotate starts a new period if the current one has ended. Slightly older events
@@ -91,17 +122,17 @@ func (h *HotKeyTracker) rotate(at time.Time) {
 	case age >= HotKeyPeriod && age < 2*HotKeyPeriod:
 		h.previous = h.current
 	default: // long idle time, or a large backward step of the clock
-		h.previous = newTopK()
+		h.previous = newPeriodUsage()
 	}
-	h.start, h.current = at, newTopK()
+	h.start, h.current = at, newPeriodUsage()
 }
 
 // Add records a use of key. The weight must not be negative.
 func (h *HotKeyTracker) Add(at time.Time, key string, weight int64, busy bool) {
 	h.rotate(at)
-	c := h.current.add(key, weight)
+	h.current.weights.add(key, weight)
 	if busy {
-		c.busy++
+		h.current.busy.add(key, 1)
 	}
 }
 
@@ -114,15 +145,13 @@ type HotKey struct {
 }
 
 // Keys returns the tracked keys in no order. A key can appear once for each period; see [Hottest].
-func (h *HotKeyTracker) Keys(at time.Time) (keys []HotKey) {
+func (h *HotKeyTracker) Keys(at time.Time) []HotKey {
 	h.rotate(at)
-	for _, c := range slices.Concat(h.current.counters, h.previous.counters) {
-		keys = append(keys, HotKey{Name: c.key, Weight: c.sum - c.excess, Busy: c.busy})
-	}
-	return keys
+	return slices.Concat(h.current.keys(), h.previous.keys())
 }
 
-// Hottest sums keys by name, and returns the n with the most weight, in descending order.
+// Hottest sums keys by name, and returns the first n. Those that were busy most often come first,
+// and among equals those with the most weight.
 func Hottest(keys []HotKey, n int) []HotKey {
 	sums := map[string]HotKey{}
 	for _, k := range keys {
@@ -131,7 +160,7 @@ func Hottest(keys []HotKey, n int) []HotKey {
 		sums[k.Name] = k
 	}
 	sorted := slices.SortedFunc(maps.Values(sums), func(a, b HotKey) int {
-		return cmp.Or(cmp.Compare(b.Weight, a.Weight), cmp.Compare(a.Name, b.Name))
+		return cmp.Or(cmp.Compare(b.Busy, a.Busy), cmp.Compare(b.Weight, a.Weight), cmp.Compare(a.Name, b.Name))
 	})
 	return sorted[:min(n, len(sorted))]
 }

@@ -92,6 +92,18 @@ func TestHotKeyTracker_NeverOverestimates(t *testing.T) {
 	require.EqualValues(t, 1, Hottest(h.Keys(start), 1)[0].Busy)
 }
 
+func TestHotKeyTracker_KeepsContendedKeyAmongFreeOnes(t *testing.T) {
+	const waits = 3
+	h := NewHotKeyTracker()
+	for range waits {
+		h.Add(start, "contended", 1, true)
+		for i := range 10 * topKCounters {
+			h.Add(start, fmt.Sprint(i), 1, false)
+		}
+	}
+	require.Equal(t, []HotKey{{Name: "contended", Busy: waits}}, Hottest(h.Keys(start), 1))
+}
+
 func TestHotKeyTracker_OutOfOrderEvent(t *testing.T) {
 	for _, older := range []time.Duration{time.Microsecond, HotKeyPeriod - 1} {
 		h := NewHotKeyTracker()

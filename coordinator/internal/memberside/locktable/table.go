@@ -251,8 +251,8 @@ func (t *Table) countAcquire(key string, busy bool) {
 	t.hotKeys.Add(t.appliedAt, key, 1, busy)
 }
 
-// HotKeys returns the keys that were requested most, as input for protocol.Hottest. Each request
-// has a weight of one.
+// HotKeys returns the keys that were requested or found busy most, as input for protocol.Hottest.
+// Each request has a weight of one.
 func (t *Table) HotKeys() []protocol.HotKey {
 	t.mu.Lock()
 	defer t.mu.Unlock()
