@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"html"
 	"image"
 	"image/color"
 	"image/png"
@@ -14,13 +15,16 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -52,25 +56,29 @@ func browse(t *testing.T, flags ...string) (stdout, console string) {
 	return out.String(), console
 }
 
-// changingSite serves a dashboard that gains a lease on its first refresh. It
-// adds policy to the Content-Security-Policy and injects script into the page.
-func changingSite(t *testing.T, policy, script string) (address string, loads *atomic.Int64) {
-	testutil.Integration(t)
-	s := newSite(t, 1, Options{}, realTime)
-	s.hold(1, nil, "initial-key")
+// reportScript defines report, with which an injected script passes a text to reportedText.
+const reportScript = `const report = (text) => { document.body.dataset.report = text; };`
+
+// serveWithScript serves a dashboard and injects script into its pages. It adds policy to the
+// Content-Security-Policy. Each request for a page goes to onLoad first, with its number from 1, and
+// reaches the dashboard only if onLoad returns true.
+func serveWithScript(t *testing.T, d *Dashboard, policy, script string, onLoad func(load int64) bool) (address string, loads *atomic.Int64) {
 	loads = new(atomic.Int64)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/first.js" {
 			w.Header().Set("Content-Type", "text/javascript")
-			_, _ = io.WriteString(w, script)
+			_, _ = io.WriteString(w, reportScript+script)
 			return
 		}
-		if r.URL.Path == "/" && loads.Add(1) == 2 {
-			s.hold(1, nil, "added-key")
-			invalidateScan(s.dashboard)
+		isPage := assets[r.URL.Path] == ""
+		if isPage {
+			load := loads.Add(1)
+			if onLoad != nil && !onLoad(load) {
+				panic(http.ErrAbortHandler) // closes the connection
+			}
 		}
 		resp := httptest.NewRecorder()
-		s.dashboard.ServeHTTP(resp, r)
+		d.ServeHTTP(resp, r)
 		maps.Copy(w.Header(), resp.Header())
 		w.Header().Add("Content-Security-Policy", policy)
 		w.WriteHeader(resp.Code)
@@ -82,6 +90,20 @@ func changingSite(t *testing.T, policy, script string) (address string, loads *a
 	}))
 	t.Cleanup(server.Close)
 	return server.URL + "/", loads
+}
+
+// changingSite serves a dashboard that gains a lease on its first refresh; see serveWithScript.
+func changingSite(t *testing.T, policy, script string) (address string, loads *atomic.Int64) {
+	testutil.Integration(t)
+	s := newSite(t, 1, Options{}, realTime)
+	s.hold(1, nil, "initial-key")
+	return serveWithScript(t, s.dashboard, policy, script, func(load int64) bool {
+		if load == 2 {
+			s.hold(1, nil, "added-key")
+			invalidateScan(s.dashboard)
+		}
+		return true
+	})
 }
 
 func TestBrowser_LiveUpdate(t *testing.T) {
@@ -102,8 +124,198 @@ func TestBrowser_PreservesSelection(t *testing.T) {
 	require.NotContains(t, section(dom, "leases"), "added-key")
 	require.Contains(t, section(dom, "hot"), "added-key")
 	require.Regexp(t, `<section id="leases" data-live="" data-held="as of [\d:]+ UTC">`, dom)
-	require.Regexp(t, `<span id="live" role="status">as of [\d:]+ UTC \(selection not updated\)</span>`, dom)
+	require.Regexp(t, `<span id="live">as of [\d:]+ UTC \(selection not updated\)</span>`, dom)
 	require.Equal(t, 1, strings.Count(dom, "data-held="))
+}
+
+// reportedText loads a page for a duration of virtual time, and returns what its script has reported.
+func reportedText(t *testing.T, address string, duration time.Duration, flags ...string) string {
+	t.Helper()
+	budget := fmt.Sprintf("--virtual-time-budget=%d", duration.Milliseconds())
+	dom, _ := browse(t, append(flags, budget, "--dump-dom", address)...)
+	reports := matches(regexp.MustCompile(`data-report="([^"]*)"`), dom)
+	require.Len(t, reports, 1, dom)
+	return html.UnescapeString(reports[0])
+}
+
+// reportTextAt returns a script that reports the visible text of the page at the given time after its load.
+func reportTextAt(at time.Duration) string {
+	return fmt.Sprintf(`setTimeout(() => report(document.body.innerText), %d);`, at.Milliseconds())
+}
+
+// pagesOfKey are the overview, and the two other pages that show the key "k".
+var pagesOfKey = []string{"", "key?key=k", "find?prefix=k"}
+
+func TestBrowser_SaysWhenDataIsOld(t *testing.T) {
+	testutil.Integration(t)
+	s := newSite(t, 1, Options{}, realTime)
+	s.hold(1, nil, "k")
+	s.awaitState(1, "can take locks")
+	stopped := func(load int64) bool { return load == 1 }
+	// Virtual time stands still during a request, so the page itself imitates a frozen process.
+	const frozen = `window.fetch = () => new Promise(() => {});`
+
+	for _, path := range pagesOfKey {
+		address, _ := serveWithScript(t, s.dashboard, "", reportTextAt(5500*time.Millisecond), stopped)
+		text := reportedText(t, address+path, 6*time.Second)
+		require.Regexp(t, `Its data is 5 s old, as of [\d:]+ UTC. The last update failed`, text, path)
+		require.NotContains(t, text, "can take locks", path)
+		require.NotContains(t, text, "The cluster is", path)
+	}
+
+	address, _ := serveWithScript(t, s.dashboard, "", frozen+reportTextAt(4500*time.Millisecond), nil)
+	require.Contains(t, reportedText(t, address, 5*time.Second), "can take locks")
+
+	address, _ = serveWithScript(t, s.dashboard, "", frozen+reportTextAt(60500*time.Millisecond), nil)
+	text := reportedText(t, address, 61*time.Second)
+	require.Contains(t, text, "Its data is 1 min 0 s old")
+	require.NotContains(t, text, "can take locks")
+
+	address, _ = serveWithScript(t, s.dashboard, "", frozen+`setTimeout(() => {
+		scrollTo(0, 600);
+		report(scrollY + " " + document.elementFromPoint(innerWidth / 2, 10).closest("p").innerText);
+	}, 6000);`, nil)
+	require.Contains(t, reportedText(t, address, 7*time.Second, "--window-size=1000,500"), "600 This page is out of date")
+
+	// The health lines return with the next update.
+	address, _ = serveWithScript(t, s.dashboard, "", reportTextAt(10*time.Second)+`
+		const realFetch = fetch;
+		window.fetch = () => Promise.reject(new Error("down"));
+		setTimeout(() => { window.fetch = realFetch; }, 7000);`, nil)
+	text = reportedText(t, address, 11*time.Second)
+	require.Contains(t, text, "can take locks")
+	require.NotContains(t, text, "out of date")
+}
+
+func TestBrowser_ShowsOutageOnEveryPage(t *testing.T) {
+	testutil.Integration(t)
+	s := newSite(t, 3, Options{}, realTime)
+	s.hold(1, nil, "k")
+	s.awaitState(1, "The cluster is healthy")
+	stopTwoMembers := func(load int64) bool {
+		if load == 2 {
+			s.Node(2).Kill()
+			s.Node(3).Kill()
+			s.awaitState(1, "This process:.*The cluster is unavailable")
+		}
+		return true
+	}
+	const selectTopPanel = `getSelection().selectAllChildren(document.querySelector("#state"));`
+	address, _ := serveWithScript(t, s.dashboard, "", selectTopPanel+reportTextAt(3*time.Second), stopTwoMembers)
+	for _, path := range pagesOfKey {
+		text := reportedText(t, address+path, 5*time.Second)
+		require.Contains(t, text, "The cluster is unavailable", path)
+		require.NotContains(t, text, "can take locks", path)
+	}
+}
+
+func TestBrowser_KeepsUnchangedAlert(t *testing.T) {
+	testutil.Integration(t)
+	s := newSite(t, 1, Options{}, realTime)
+	s.dashboard.Observe(&coordinator.StateEvent{At: time.Now(), To: coordinator.StateFailed, Err: &coordinator.DeadlockError{}})
+	changeFigures := func(load int64) bool {
+		s.hold(1, nil, fmt.Sprint("k", load))
+		return true
+	}
+	address, loads := serveWithScript(t, s.dashboard, "", `
+		const alert = document.querySelector("#state [role=alert]");
+		report("kept");
+		new MutationObserver((changes) => {
+			if (changes.some((change) => [...change.removedNodes].some((node) => node.contains(alert)))) report("removed");
+		}).observe(document.body, { childList: true, subtree: true });`, changeFigures)
+	require.Equal(t, "kept", reportedText(t, address, 7*time.Second))
+	require.Greater(t, loads.Load(), int64(2))
+}
+
+func TestBrowser_UpdatesSearch(t *testing.T) {
+	testutil.Integration(t)
+	s := newSite(t, 1, Options{}, realTime)
+	client := s.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name = "successor" })
+	first := s.hold(1, nil, "k")
+	address, _ := serveWithScript(t, s.dashboard, "", reportTextAt(3*time.Second), func(load int64) bool {
+		if load == 2 {
+			assert.NoError(t, first.Release(testContext(t)))
+			s.hold(client.ID(), nil, "k")
+		}
+		return true
+	})
+	require.Contains(t, reportedText(t, address+"find?prefix=k", 5*time.Second), "client successor")
+}
+
+func TestBrowser_FindsKey(t *testing.T) {
+	testutil.Integration(t)
+	s := newSite(t, 1, Options{}, realTime)
+	s.fill(4000)
+	s.hold(1, nil, "tenant/acme/invoice-01234", "tenant/\xff\tx")
+	for typed, want := range map[string]string{
+		"invoice-01234":              "tenant/acme/invoice-01234",
+		"tenant/acme/invoice-01234 ": "tenant/acme/invoice-01234",
+		`"tenant/\xff\tx"`:           `"tenant/\xff\tx"`,
+	} {
+		address, _ := serveWithScript(t, s.dashboard, "", fmt.Sprintf(`
+			if (location.pathname === "/") {
+				document.querySelector("input").value = %q;
+				document.querySelector("form").submit();
+			} else {
+				report([...document.querySelectorAll("table .key")].map((key) => key.textContent));
+			}`, typed), nil)
+		require.Equal(t, want, reportedText(t, address, time.Second), typed)
+	}
+}
+
+func TestBrowser_ShowsContendedKeyFirst(t *testing.T) {
+	testutil.Integration(t)
+	const waiters = 3
+	s := newSite(t, 1, Options{}, realTime)
+	for range 2 * waiters {
+		var free []string
+		for i := range hotShown + 2 {
+			free = append(free, fmt.Sprint("free/", i))
+		}
+		require.NoError(t, s.hold(1, nil, free...).Release(testContext(t)))
+	}
+	s.hold(1, nil, "contended")
+	s.enqueue(1, waiters, "contended")
+	address, _ := serveWithScript(t, s.dashboard, "", `report(document.querySelector("#hot .key").textContent);`, nil)
+	require.Equal(t, "contended", reportedText(t, address, time.Second))
+}
+
+func TestBrowser_ShowsEndOfLongKey(t *testing.T) {
+	testutil.Integration(t)
+	const key = "tenant/123e4567-e89b-12d3-a456-426614174000/invoice-01234"
+	s := newSite(t, 1, Options{}, realTime)
+	s.hold(1, nil, key)
+	// The script reports the characters that are not clipped, the tooltip, and what a copy would get.
+	address, _ := serveWithScript(t, s.dashboard, "", `
+		const link = document.querySelector("#leases .key");
+		const texts = document.createTreeWalker(link, NodeFilter.SHOW_TEXT);
+		let visible = "";
+		for (let text; text = texts.nextNode();) {
+			for (let i = 0; i < text.length; i++) {
+				const range = new Range();
+				range.setStart(text, i);
+				range.setEnd(text, i + 1);
+				const box = range.getBoundingClientRect();
+				const top = document.elementFromPoint(box.left + box.width / 2, box.top + box.height / 2);
+				if (top === text.parentElement) visible += text.data[i];
+			}
+		}
+		getSelection().selectAllChildren(link);
+		report([visible, link.title, getSelection()].join(" "));`, nil)
+	for _, size := range []string{"500,1200", "1280,1200"} {
+		text := reportedText(t, address, time.Second, "--window-size="+size)
+		require.Regexp(t, `^tenant\S*/invoice-01234 `+key+" "+key+"$", text, size)
+	}
+}
+
+func TestBrowser_CountsUnlistedLosses(t *testing.T) {
+	testutil.Integration(t)
+	d := New(Options{})
+	for range 2500 {
+		d.Observe(&coordinator.StateEvent{RequestMeta: requestMeta(1), At: time.Now(), To: coordinator.StateLost})
+	}
+	address, _ := serveWithScript(t, d, "", reportTextAt(0), nil)
+	require.Contains(t, reportedText(t, address, time.Second), "200 of 2,500")
 }
 
 func TestBrowser_KeepsHelpOpen(t *testing.T) {

@@ -17,9 +17,10 @@
 // cover all processes, but only the local replicas' groups. A client shows its own hot
 // keys, and no membership.
 //
-// The top of the overview shows the errors of [coordinator.Coordinator.Available] and
+// The top of every page shows the errors of [coordinator.Coordinator.Available] and
 // [coordinator.Coordinator.Live]. A member adds what keeps its replicas from voting, and the
-// diagnosis of palisadectl status, from its own view of the cluster.
+// diagnosis of palisadectl status, from its own view of the cluster. Pages update every
+// two seconds. When the last update is over five seconds old, its time and age replace those lines.
 //
 // The pages and their JSON show keys and request IDs, so by default only local callers
 // get them. See [Options.Authorize].
@@ -28,7 +29,7 @@
 //
 //	/      /json       overview; accepts sort (age, waiters, expiry, key), page and range (1m, 10m, 1h)
 //	/key   /json/key   one key, named by ?key= or ?hex=; accepts page and linearizable
-//	/find  /json/find  up to 100 keys that start with prefix
+//	/find  /json/find  up to 100 keys that start with prefix and contain q; both are optional
 //
 // In JSON, durations are in seconds. Tokens are strings because they can exceed
 // the precision of JavaScript numbers.
@@ -42,8 +43,9 @@
 //
 // While the overview is being viewed, all keys are scanned at most once every two
 // seconds, and viewers share the result. During a slow scan they see the previous
-// one. A search reads only the keys that it shows. A key's page reads at most the
-// first 10,000 waiters.
+// one. A search lists the keys that start with q, and then looks for q in the first
+// 50,000 keys. It says if that leaves keys out. A key's page reads at most the first
+// 10,000 waiters.
 package dashboard
 
 import (
@@ -195,9 +197,12 @@ func (d *Dashboard) serveKey(w http.ResponseWriter, r *http.Request, query url.V
 	case errors.Is(err, coordinator.ErrInvalid):
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
-	case err != nil:
+	case err != nil && asJSON:
 		serveUnavailable(w, err)
 		return
+	case err != nil: // the page still shows the health lines, and keeps updating
+		status = http.StatusServiceUnavailable
+		v = keyDetails{keyRow: newKeyRow(key), Unread: true, Problem: "cannot read the key: " + describeReadError(err)}
 	case !v.InUse:
 		status = http.StatusNotFound
 	}
@@ -205,24 +210,26 @@ func (d *Dashboard) serveKey(w http.ResponseWriter, r *http.Request, query url.V
 		writeJSON(w, status, v)
 		return
 	}
+	v.Health = d.health()
 	render(w, status, "key", v)
 }
 
 func (d *Dashboard) serveSearch(w http.ResponseWriter, r *http.Request, query url.Values, asJSON bool) {
-	h := searchResult{Prefix: query.Get("prefix"), Keys: []keyRow{}}
-	if a := d.attached.Load(); a != nil {
-		var err error
-		if h, err = d.search(listKeys(r.Context(), a.node, h.Prefix), h.Prefix); err != nil {
-			serveUnavailable(w, err)
-			return
-		}
-		h.Keys.markLeaderless(leaderlessGroups(a.node))
+	result, err := d.search(r.Context(), query.Get("prefix"), query.Get("q"))
+	status := http.StatusOK
+	switch {
+	case err != nil && asJSON:
+		serveUnavailable(w, err)
+		return
+	case err != nil: // as in serveKey
+		status = http.StatusServiceUnavailable
 	}
 	if asJSON {
-		writeJSON(w, http.StatusOK, h)
+		writeJSON(w, status, result)
 		return
 	}
-	render(w, http.StatusOK, "find", h)
+	result.Health = d.health()
+	render(w, status, "find", result)
 }
 
 func serveUnavailable(w http.ResponseWriter, err error) {

@@ -568,7 +568,7 @@ func TestDashboard_LostLease(t *testing.T) {
 		_, _, html := get(s.dashboard, "")
 		require.Contains(t, html, "no renewal was confirmed in time")
 		for _, id := range []string{"losses", "hot"} {
-			require.Contains(t, section(html, id), `<a class="key" href="key?hex=`+hex.EncodeToString([]byte("lost"))+`">lost</a>`, id)
+			require.Contains(t, section(html, id), `<a class="key" href="key?hex=`+hex.EncodeToString([]byte("lost"))+`" title="lost">lost</a>`, id)
 		}
 	})
 }

@@ -2,6 +2,7 @@ package dashboard
 
 import (
 	"errors"
+	"net/http"
 	"regexp"
 	"strings"
 	"testing"
@@ -54,6 +55,26 @@ func TestHealth_NoQuorum(t *testing.T) {
 		s.Node(3).Restart()
 		s.awaitState(1, `This member can take locks.*The cluster is healthy`)
 		s.awaitState(client, `This client is connected and can take locks`)
+	})
+}
+
+// A client has no replica, so without a member it cannot read keys at all.
+func TestHealth_OnPagesThatCannotBeRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, Options{})
+		client := s.AddClient().ID()
+		s.hold(client, nil, "k")
+		s.Node(1).Kill()
+		s.awaitState(client, "This process:")
+		for path, want := range map[string]string{"key?key=k": "cannot read the key", "find?q=k": "The search is incomplete"} {
+			start := time.Now()
+			status, _, page := get(dashboardOf(s.coordinator(client)), path)
+			require.LessOrEqual(t, time.Since(start), readTimeout, path)
+			require.Equal(t, http.StatusServiceUnavailable, status, path)
+			require.Contains(t, section(page, "state"), "This process:", path)
+			require.Contains(t, page, want, path)
+			require.NotRegexp(t, "The key is free|No queued requests|No keys in use", page, path)
+		}
 	})
 }
 

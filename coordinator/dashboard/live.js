@@ -1,13 +1,75 @@
-// Reloads the page's sections every two seconds while the tab is visible. The
-// dashboard also works without this script.
+// Updates the page every two seconds while the tab is visible, and says when the
+// page is out of date. The dashboard also works without this script.
 "use strict";
 
 const intervalMs = 2000;
+const timeoutMs = 10000;
+const staleAfterMs = 5000; // must agree with render.go
+const ageCheckMs = 250;
+
 const statusText = document.getElementById("live");
 const pause = document.getElementById("pause");
+const health = document.getElementById("health");
+const outdated = document.getElementById("outdated");
+const outdatedAge = document.getElementById("outdated-age");
+
 let paused = false;
-let failed = 0;
-let shown = statusText ? statusText.textContent : ""; // time of the last refresh
+let failure = ""; // why the last update failed, if it did
+let lastUpdate = stamp(statusText.textContent);
+
+// Records an update. asOf is the time of its data, as the server has written it.
+function stamp(asOf) {
+  return { asOf, wall: Date.now(), monotonic: performance.now() };
+}
+
+// Returns the time since the last update. It needs both clocks: the wall clock can be
+// set back, and the monotonic clock can stop while the computer sleeps.
+function ageMs() {
+  return Math.max(Date.now() - lastUpdate.wall, performance.now() - lastUpdate.monotonic);
+}
+
+function formatAge(ms) {
+  const seconds = Math.floor(ms / 1000);
+  const minutes = Math.floor(seconds / 60);
+  const hours = Math.floor(minutes / 60);
+  if (hours > 0) {
+    return `${hours} h ${minutes % 60} min`;
+  }
+  return minutes > 0 ? `${minutes} min ${seconds % 60} s` : `${seconds} s`;
+}
+
+// Replaces the health lines with the time and age of the data if that is old. This
+// runs on its own timer, because a request to a frozen process neither succeeds nor fails.
+function showAge() {
+  const age = ageMs();
+  const stale = age > staleAfterMs;
+  health.hidden = stale;
+  outdated.hidden = !stale;
+  if (stale) {
+    const cause = paused ? "Updates are paused." : failure;
+    outdatedAge.textContent = `Its data is ${formatAge(age)} old, ${lastUpdate.asOf}. ${cause}`;
+  }
+}
+
+// Updates the health lines, even if the user has selected them. An unchanged line is
+// neither replaced nor moved, because a screen reader announces every inserted alert.
+function updateHealth(next) {
+  const lines = Array.from(next.children);
+  for (const old of Array.from(health.children)) {
+    if (!lines.some((line) => line.isEqualNode(old))) {
+      old.remove();
+    }
+  }
+  lines.forEach((line, i) => {
+    const old = health.children[i] ?? null;
+    if (!line.isEqualNode(old)) {
+      health.insertBefore(line, old);
+    }
+  });
+  while (health.children.length > lines.length) {
+    health.lastElementChild.remove();
+  }
+}
 
 // Reports whether replacing element would lose the user's focus or selection.
 function inUse(element) {
@@ -16,9 +78,31 @@ function inUse(element) {
     selection && !selection.isCollapsed && element.contains(selection.anchorNode);
 }
 
-function setStatus(text, stale) {
-  statusText.textContent = text;
-  statusText.parentElement.classList.toggle("stale", stale);
+// Replaces the contents of a section. If the section is in use, it is marked with the
+// time of its data instead.
+function updateSection(old, next) {
+  const help = old.querySelector("details");
+  next?.querySelector("details")?.toggleAttribute("open", Boolean(help?.open));
+  if (next && old.innerHTML !== next.innerHTML) {
+    if (inUse(old)) {
+      old.dataset.held ||= lastUpdate.asOf; // displayed by style.css
+      return;
+    }
+    const lists = old.querySelectorAll(".scroll");
+    const at = Array.from(lists, (list) => [list.scrollLeft, list.scrollTop]);
+    if (old.matches("#queues, #leases")) {
+      old.style.minHeight = old.offsetHeight + "px"; // keeps the sections below from jumping
+    }
+    const helpFocused = help?.contains(document.activeElement);
+    old.innerHTML = next.innerHTML;
+    if (helpFocused) {
+      old.querySelector("summary")?.focus({ preventScroll: true });
+    }
+    old.querySelectorAll(".scroll").forEach((list, i) => {
+      [list.scrollLeft, list.scrollTop] = at[i] || [0, 0];
+    });
+  }
+  delete old.dataset.held;
 }
 
 async function refresh() {
@@ -26,45 +110,24 @@ async function refresh() {
     return;
   }
   try {
-    const response = await fetch(location.href, { cache: "no-store", signal: AbortSignal.timeout(5 * intervalMs) });
+    const response = await fetch(location.href, { cache: "no-store", signal: AbortSignal.timeout(timeoutMs) });
     const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
-    if (!fresh.getElementById("live")) {
-      throw new Error(response.statusText);
+    const asOf = fresh.getElementById("live")?.textContent;
+    if (!asOf) {
+      throw new Error("HTTP status " + response.status);
     }
-    let held = false;
+    updateHealth(fresh.getElementById("health"));
     for (const old of document.querySelectorAll("[data-live]")) {
-      const next = fresh.getElementById(old.id);
-      const help = old.querySelector("details");
-      next?.querySelector("details")?.toggleAttribute("open", Boolean(help?.open));
-      if (next && old.innerHTML !== next.innerHTML) {
-        if (inUse(old)) {
-          old.dataset.held ||= shown; // displayed by style.css
-          held = true;
-          continue;
-        }
-        const lists = old.querySelectorAll(".scroll");
-        const at = Array.from(lists, (list) => [list.scrollLeft, list.scrollTop]);
-        if (old.matches("#queues, #leases")) {
-          old.style.minHeight = old.offsetHeight + "px"; // keeps the sections below from jumping
-        }
-        const helpFocused = help?.contains(document.activeElement);
-        old.innerHTML = next.innerHTML;
-        if (helpFocused) {
-          old.querySelector("summary")?.focus({ preventScroll: true });
-        }
-        old.querySelectorAll(".scroll").forEach((list, i) => {
-          [list.scrollLeft, list.scrollTop] = at[i] || [0, 0];
-        });
-      }
-      delete old.dataset.held;
+      updateSection(old, fresh.getElementById(old.id));
     }
-    failed = 0;
-    shown = fresh.getElementById("live").textContent;
-    setStatus(held ? shown + " (selection not updated)" : shown, false);
+    const held = document.querySelector("[data-held]");
+    statusText.textContent = held ? asOf + " (selection not updated)" : asOf;
+    lastUpdate = stamp(asOf);
+    failure = "";
   } catch (error) {
-    failed++;
-    setStatus("update failing for " + Math.round(failed * intervalMs / 1000) + " s: " + error.message, true);
+    failure = "The last update failed: " + error.message;
   }
+  showAge();
 }
 
 async function poll() {
@@ -74,12 +137,12 @@ async function poll() {
   }
 }
 
-if (statusText && pause) {
-  pause.hidden = false;
-  pause.addEventListener("click", () => {
-    paused = !paused;
-    pause.setAttribute("aria-pressed", String(paused));
-    pause.textContent = paused ? "Resume" : "Pause";
-  });
-  poll();
-}
+pause.hidden = false;
+pause.addEventListener("click", () => {
+  paused = !paused;
+  pause.setAttribute("aria-pressed", String(paused));
+  pause.textContent = paused ? "Resume" : "Pause";
+});
+document.addEventListener("visibilitychange", showAge); // a hidden tab's timers are delayed
+setInterval(showAge, ageCheckMs);
+poll();

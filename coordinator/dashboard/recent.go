@@ -82,8 +82,9 @@ func (r *recent) stateChanged(e *coordinator.StateEvent) {
 	case coordinator.StateActive, coordinator.StateFailed:
 		r.results[e.Result.String()]++
 		r.trends.update(e.At, func(s *interval) { s.addAcquire(e.Duration, e.To == coordinator.StateActive) })
+		busy := e.From == coordinator.StateQueued || e.Result == coordinator.ResultLocked
 		for _, key := range e.Keys {
-			r.hotKeys.Add(e.At, key, int64(e.Duration), false)
+			r.hotKeys.Add(e.At, key, int64(e.Duration), busy)
 		}
 		if deadlock := (*coordinator.DeadlockError)(nil); errors.As(e.Err, &deadlock) {
 			r.deadlocks.add(newDeadlockRow(e.At, deadlock.Cycle))
@@ -130,11 +131,13 @@ type ring[T any] struct {
 	values []T
 	size   int
 	next   int // index to overwrite once the buffer is full
+	added  int // including the values that were overwritten
 }
 
 func newRing[T any](size int) ring[T] { return ring[T]{size: size} }
 
 func (r *ring[T]) add(v T) {
+	r.added++
 	if len(r.values) < r.size {
 		r.values = append(r.values, v)
 		return

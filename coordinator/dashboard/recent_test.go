@@ -34,7 +34,7 @@ func TestRecent_AcquireResults(t *testing.T) {
 	require.EqualValues(t, coordinator.ResultAcquired+1, v.Trend.Points[59].Acquired)
 	require.Equal(t, 78-v.Trend.Points[59].Acquired, v.Trend.Points[59].Failed)
 	require.Greater(t, v.Trend.Points[59].WaitP50, 1.0)
-	require.Equal(t, []hotKey{{Key: "key 1", Waited: 78}}, v.Hot)
+	require.Equal(t, []hotKey{{Key: "key 1", Waited: 78, Busy: int64(coordinator.ResultLocked) + 1}}, v.Hot)
 }
 
 func TestRecent_Losses(t *testing.T) {

@@ -26,6 +26,7 @@ var templates = template.Must(template.New("page.html").Funcs(template.FuncMap{
 		}
 		return names
 	},
+	"count": formatCount, "split": splitKey,
 	"code": markCode, "decrement": func(n int) int { return n - 1 },
 	"pages": nearbyPages, "percent": percent, "ranges": func() []timeRange { return ranges },
 }).ParseFS(files, "page.html", "help.html"))
@@ -71,6 +72,12 @@ func (v overview) RecentDeadlock() bool {
 	return len(v.Deadlocks) > 0 && v.At.Sub(v.Deadlocks[0].At) < deadlockAlert
 }
 
+// staleAfter is the age from which data no longer counts as current. It must agree with live.js.
+const staleAfter = 5 * time.Second
+
+// Stale reports whether the lists of keys need their age beside them.
+func (s scanInfo) Stale() bool { return s.Age > seconds(staleAfter) }
+
 // HasRequestIDs reports whether the table needs a request ID column.
 func (rows keyRows) HasRequestIDs() bool {
 	return slices.ContainsFunc(rows, func(k keyRow) bool { return k.Request != "" })
@@ -105,6 +112,34 @@ func quoteIfNeeded(s string) string {
 		return q
 	}
 	return s
+}
+
+// keyParts is a key as a table shows it. If the key does not fit, style.css cuts the end of Head and
+// the start of Tail, so both ends of the key stay visible.
+type keyParts struct {
+	Head string
+	Tail string // empty if the key always fits
+}
+
+// shortKeyRunes is the width of a key in a table on a phone. It must agree with style.css.
+const shortKeyRunes = 21
+
+// splitKey quotes a key if needed, and splits a long one after its first third.
+func splitKey(key string) keyParts {
+	runes := []rune(quoteIfNeeded(key))
+	if len(runes) <= shortKeyRunes {
+		return keyParts{Head: string(runes)}
+	}
+	third := (len(runes) + 2) / 3 // rounded up, so that Head, which has the ellipsis, is cut first
+	return keyParts{Head: string(runes[:third]), Tail: string(runes[third:])}
+}
+
+// formatCount formats a count with commas between thousands.
+func formatCount(n int) string {
+	if n < 1000 {
+		return strconv.Itoa(n)
+	}
+	return fmt.Sprintf("%s,%03d", formatCount(n/1000), n%1000)
 }
 
 // formatSeconds formats a duration with two or three significant digits.

@@ -114,6 +114,7 @@ type scanResult struct {
 	leases   map[string][]*listedKey // up to maxListed per sort order
 	queues   []*listedKey            // longest first, including keys with no holder
 	held     int                     // number of keys with a lease or delay
+	queued   int                     // number of keys with waiters
 	err      error                   // non-nil if the scan ended early
 }
 
@@ -197,6 +198,7 @@ func (d *Dashboard) scanKeys(keys keySeq) *scanResult {
 			}
 		}
 		if k.QueueLength > 0 {
+			f.queued++
 			offer(&queues)
 		}
 	}
@@ -248,23 +250,3 @@ func (h *boundedHeap) Less(i, j int) bool { return h.less(h.keys[j].rank, h.keys
 func (h *boundedHeap) Swap(i, j int)      { h.keys[i], h.keys[j] = h.keys[j], h.keys[i] }
 func (h *boundedHeap) Push(k any)         { h.keys = append(h.keys, k.(*listedKey)) }
 func (h *boundedHeap) Pop() any           { panic("unreachable") }
-
-// maxHits is the maximum number of search results.
-const maxHits = 100
-
-// search returns the first maxHits keys, which are those that start with prefix.
-func (d *Dashboard) search(keys keySeq, prefix string) (searchResult, error) {
-	h := searchResult{Prefix: prefix, Keys: []keyRow{}}
-	now := time.Now()
-	for k, err := range keys {
-		if err != nil {
-			return h, err
-		}
-		if len(h.Keys) == maxHits {
-			h.More = true
-			break
-		}
-		h.Keys = append(h.Keys, d.key(k, now))
-	}
-	return h, nil
-}

@@ -27,8 +27,11 @@ func TestScan_ReportsIteratorError(t *testing.T) {
 	require.ErrorIs(t, result.err, coordinator.ErrUnavailable)
 	require.Len(t, result.queues, 1)
 
-	_, err := New(Options{}).search(keys, "")
+	var search searchResult
+	err := New(Options{}).findKeys(&search, func(string) keySeq { return keys })
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
+	require.Len(t, search.Keys, 1)
+	require.NotEmpty(t, search.Incomplete)
 }
 
 func TestScanCache_ReusesRecentResult(t *testing.T) {

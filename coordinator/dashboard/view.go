@@ -44,6 +44,11 @@ type overview struct {
 	Dropped        uint64            `json:"dropped_events"`
 	Trend          trendView         `json:"trend"`
 
+	// The numbers of rows before the lists above were truncated.
+	TotalDeadlocks int `json:"total_deadlocks"`
+	TotalLosses    int `json:"total_losses"`
+	TotalEvents    int `json:"total_events"`
+
 	cluster admin.Cluster // for the names of the members
 }
 
@@ -174,6 +179,7 @@ type scanInfo struct {
 	Age      float64 `json:"age_seconds"`
 	Duration float64 `json:"duration_seconds"`
 	Held     int     `json:"held_keys"` // including keys that have only a delay
+	Queued   int     `json:"queued_keys"`
 	Complete bool    `json:"complete"`
 	Problem  string  `json:"problem,omitempty"` // why the scan ended early
 }
@@ -192,9 +198,10 @@ type keyRows []keyRow
 
 // keyRow describes a key in use.
 type keyRow struct {
-	// Key has invalid UTF-8 replaced. KeyHex has the exact bytes.
+	// Key has invalid UTF-8 replaced. KeyHex and Exact have the exact bytes.
 	Key    string `json:"key"`
 	KeyHex string `json:"key_hex"`
+	Exact  string `json:"-"`
 	Group  int    `json:"group"`
 	Held   bool   `json:"held"` // known to have a holder; false does not mean free
 	// State is that of the oldest lease, except that it is "revoked" if any lease is
@@ -328,14 +335,10 @@ type keyDetails struct {
 	Page         int        `json:"page"` // of the queue, 1-based
 	Pages        int        `json:"pages"`
 	Linearizable bool       `json:"linearizable"`
-	Problem      string     `json:"problem"` // error from a linearizable read
-}
+	Problem      string     `json:"problem"` // error from a read
 
-// searchResult is the data of the search page.
-type searchResult struct {
-	Prefix string  `json:"prefix"`
-	More   bool    `json:"more"` // the list is truncated
-	Keys   keyRows `json:"keys"`
+	Unread bool     `json:"-"` // no read succeeded, so only the key's name is known
+	Health overview `json:"-"` // see Dashboard.health
 }
 
 func seconds(d time.Duration) float64 { return d.Seconds() }
@@ -371,34 +374,59 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	m := &d.recent
 	v.Hot = []hotKey{}
 	for _, k := range protocol.Hottest(m.hotKeys.Keys(now), hotShown) {
-		v.Hot = append(v.Hot, hotKey{Key: k.Name, Waited: seconds(time.Duration(k.Weight))})
+		v.Hot = append(v.Hot, hotKey{Key: k.Name, Waited: seconds(time.Duration(k.Weight)), Busy: k.Busy})
 	}
 	v.Trend = m.trends.view(now, c.span, uptime)
 	v.Deadlocks, v.Losses, v.Events = m.deadlocks.newest(), m.losses.newest(), m.events.newest()
+	v.TotalDeadlocks, v.TotalLosses, v.TotalEvents = m.deadlocks.added, m.losses.added, m.events.added
 	v.AcquireResults, v.Dropped = maps.Clone(m.results), m.dropped
 	d.mu.Unlock()
 	if a == nil {
 		v.Node.Problems = append(v.Node.Problems, notOpen)
 		return v
 	}
-	v.setHealth(readHealth(a))
+	if len(a.node.Status().Groups) > 0 { // otherwise a scan would wait until the process has reached the cluster
+		v.setKeys(d.sharedScan(ctx, a.node), leaderlessGroups(a.node), c)
+	}
+	v.setHealth(readHealth(a)) // after the scan, which can take long
 	v.Node.Uptime = seconds(uptime)
 	if v.Totals != nil {
 		v.Hot = []hotKey{}
 		for _, k := range protocol.Hottest(bridge.AdminOf(a.node).HotKeys(), hotShown) {
-			v.Hot = append(v.Hot, hotKey{Key: k.Name, Requests: k.Weight, Busy: k.Busy})
+			requests := max(k.Weight, k.Busy) // both are lower bounds of the requests
+			v.Hot = append(v.Hot, hotKey{Key: k.Name, Requests: requests, Busy: k.Busy})
 		}
 	}
-	if len(v.Groups) == 0 {
-		return v // a scan would wait until the process has reached the cluster
+	return v
+}
+
+// health returns an overview with only the data of the health lines, for the other pages.
+func (d *Dashboard) health() overview {
+	v := overview{At: time.Now().UTC()}
+	if a := d.attached.Load(); a != nil {
+		v.setHealth(readHealth(a))
+	} else {
+		v.Node.Problems = []string{notOpen}
 	}
-	scan := d.scanCache.get(func() *scanResult {
+	return v
+}
+
+// sharedScan returns a recent scan of all keys.
+func (d *Dashboard) sharedScan(ctx context.Context, node *coordinator.Coordinator) *scanResult {
+	return d.scanCache.get(func() *scanResult {
 		// Other requests share the scan, so this request must not cancel it.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), scanTimeout)
 		defer cancel()
-		return d.scanKeys(listKeys(ctx, a.node, ""))
+		return d.scanKeys(listKeys(ctx, node, ""))
 	})
-	v.Scan = scanInfo{Age: seconds(max(0, now.Sub(scan.at))), Duration: seconds(scan.duration), Held: scan.held, Complete: scan.err == nil}
+}
+
+// setKeys fills in the queues and the lease list.
+func (v *overview) setKeys(scan *scanResult, leaderless map[int]bool, c listOptions) {
+	v.Scan = scanInfo{
+		Age: seconds(max(0, v.At.Sub(scan.at))), Duration: seconds(scan.duration),
+		Held: scan.held, Queued: scan.queued, Complete: scan.err == nil,
+	}
 	if scan.err != nil {
 		v.Scan.Problem = scan.err.Error()
 	}
@@ -413,10 +441,8 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 		v.Queues = append(v.Queues, k.row)
 	}
 	// The cached rows stay unmarked, because an outage can begin or end while they are in use.
-	leaderless := leaderlessGroups(a.node)
 	v.Leases.Rows.markLeaderless(leaderless)
 	v.Queues.markLeaderless(leaderless)
-	return v
 }
 
 // setHealth fills in the node, peers, members and groups.
@@ -505,13 +531,21 @@ func (v *overview) setGroups(h health) {
 	}
 }
 
+// newKeyRow returns a row that has only the name of key.
+func newKeyRow(key string) keyRow {
+	return keyRow{Key: strings.ToValidUTF8(key, "\uFFFD"), KeyHex: hex.EncodeToString([]byte(key)), Exact: key}
+}
+
 // key converts k to a table row, with ages relative to at.
 func (d *Dashboard) key(k coordinator.KeyInfo, at time.Time) keyRow {
-	row := keyRow{
-		Key: strings.ToValidUTF8(k.Key, "\uFFFD"), KeyHex: hex.EncodeToString([]byte(k.Key)), Group: k.Group, Waiters: k.QueueLength,
-		Held: isHeld(&k), TTL: seconds(k.TTL), Remaining: seconds(k.Remaining),
-		LeaseCount: len(k.Holders) + len(k.Delayed) + k.Unlisted, Queue: d.waiterRows(k.Waiters, 1, at),
-	}
+	row := newKeyRow(k.Key)
+	row.Group = k.Group
+	row.Held = isHeld(&k)
+	row.TTL = seconds(k.TTL)
+	row.Remaining = seconds(k.Remaining)
+	row.LeaseCount = len(k.Holders) + len(k.Delayed) + k.Unlisted
+	row.Waiters = k.QueueLength
+	row.Queue = d.waiterRows(k.Waiters, 1, at)
 	if h := oldestLease(&k); h != nil {
 		row.leaseRow = d.lease(*h, at)
 		row.State = row.LeaseState
@@ -587,8 +621,9 @@ func queuePages(waiters int) int {
 	return min(max(1, (waiters+waitersShown-1)/waitersShown), maxQueuePages)
 }
 
-// readTimeout limits a linearizable read.
-const readTimeout = 5 * time.Second
+// readTimeout limits a search, and each read of a key. live.js waits two seconds between updates, and
+// hides the health lines after five. A longer timeout would hide them during an outage.
+const readTimeout = 2 * time.Second
 
 // inspect builds a key's page. If a linearizable read is requested and fails, the
 // page shows a possibly stale state and the error.
@@ -607,7 +642,7 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 		defer cancel()
 		info, err = a.node.Inspect(ctx, key, maxWaiters)
 		if err != nil {
-			v.Problem = "linearizable read failed: " + err.Error()
+			v.Problem = "linearizable read failed: " + describeReadError(err)
 		} else {
 			v.Linearizable = true
 		}
@@ -615,6 +650,8 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 		v.At = now.UTC()
 	}
 	if !v.Linearizable {
+		ctx, cancel := context.WithTimeout(ctx, readTimeout)
+		defer cancel()
 		info, err = a.node.Inspect(ctx, key, maxWaiters, coordinator.WithStaleRead())
 		if err != nil {
 			return v, err
