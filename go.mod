@@ -27,6 +27,7 @@ require (
 	golang.org/x/net v0.57.0 // fixes GO-2026-5942 and others
 	golang.org/x/sync v0.22.0
 	golang.org/x/sys v0.47.0 // fixes GO-2026-5024
+	golang.org/x/text v0.41.0 // fixes GO-2026-6629
 	golang.org/x/time v0.3.0
 	google.golang.org/genproto v0.0.0-20230525234025-438c736192d0
 )
@@ -82,7 +83,6 @@ require (
 	go.opentelemetry.io/otel/metric v1.20.0 // indirect
 	golang.org/x/crypto v0.55.0 // indirect; fixes GO-2026-6303 and others
 	golang.org/x/exp v0.0.0-20230626212559-97b1e661b5df // indirect
-	golang.org/x/text v0.41.0 // indirect; fixes GO-2026-6629
 	google.golang.org/protobuf v1.33.0 // indirect
 	gopkg.in/yaml.v3 v3.0.1 // indirect
 )

@@ -9,6 +9,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/palisade-go/palisade/internal/textfile"
 )
 
 // Credentials holds a process's certificate and the CAs that it trusts. It is also a
@@ -52,8 +54,12 @@ type SourceFunc func(ctx context.Context) (Credentials, error)
 func (f SourceFunc) Credentials(ctx context.Context) (Credentials, error) { return f(ctx) }
 
 // ParseCredentials parses the PEM contents of the CAFile, CertFile and KeyFile of [TLS].
+// They may be indented, and may begin with a byte order mark for UTF-8 or UTF-16.
 // It fails if a block is corrupt or the key does not match the certificate.
 func ParseCredentials(ca, cert, key []byte) (Credentials, error) {
+	ca = textfile.DecodePEM(ca)
+	cert = textfile.DecodePEM(cert)
+	key = textfile.DecodePEM(key)
 	roots, err := parseRoots(ca)
 	if err != nil {
 		return Credentials{}, &FileError{Fields: "CAFile", Err: err}

@@ -83,8 +83,8 @@ func (id Identity) checkRole() error {
 }
 
 func checkName(field, name string) error {
-	if !charset.Name(name) || slices.Contains(strings.Split(name, "."), "") || len(name) > maxNameBytes {
-		return fmt.Errorf("%w: %s name %q is not valid in a certificate: "+
+	if len(name) > maxNameBytes || !charset.Name(name) || slices.Contains(strings.Split(name, "."), "") {
+		return fmt.Errorf("%w: %s name %.65q is not valid in a certificate: "+
 			"want 1 to %d bytes of dot-separated ASCII letters, digits, '-' and '_'", ErrInvalid, field, name, maxNameBytes)
 	}
 	return nil

@@ -117,7 +117,7 @@ func newNameMapper(rules NameRules, spiffe bool) *nameMapper {
 	} {
 		for _, text := range list.rules {
 			if err := m.add(text, list.role); err != nil {
-				m.err = errors.Join(m.err, fmt.Errorf("rule %q: %w", text, err))
+				m.err = errors.Join(m.err, fmt.Errorf("rule %.256q: %w", text, err))
 			} else if spiffe {
 				_, rest, _ := strings.Cut(text, "://")
 				domain, _, _ := strings.Cut(rest, "/")
@@ -149,7 +149,7 @@ func (m *nameMapper) add(text string, id Identity) error {
 	case strings.Contains(sample, "{"):
 		return errors.New("want at most one placeholder, which must be {name}; a certificate has no node ID")
 	case id.Member && hasClient:
-		return fmt.Errorf("a member certificate gives only the role: remove the prefix %q", client+"=")
+		return fmt.Errorf("a member certificate gives only the role: remove the prefix %.65q", client+"=")
 	case m.spiffe && !spiffeID.MatchString(sample):
 		return errors.New("want a SPIFFE ID, such as spiffe://example.org/locks/{name}")
 	case !m.spiffe && !dnsName.MatchString(sample):

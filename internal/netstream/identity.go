@@ -118,7 +118,7 @@ func checkURI(certificate *x509.Certificate, want transport.Identity) error {
 // checkMapped checks that got, the result of a Mapper, authenticates want.
 func checkMapped(got, want transport.Identity) error {
 	if got.Cluster != "" && got.Cluster != want.Cluster {
-		return fmt.Errorf("certificate is for cluster %q, want %q: %w", got.Cluster, want.Cluster, ErrWrongCluster)
+		return fmt.Errorf("certificate is for cluster %.65q, want %.65q: %w", got.Cluster, want.Cluster, ErrWrongCluster)
 	}
 	got.Cluster = want.Cluster
 	if got != certified(want) {

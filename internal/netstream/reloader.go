@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -15,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/internal/textfile"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -323,24 +323,17 @@ func (r *reloader) readFiles(context.Context) (*credentials, error) {
 	return c, err
 }
 
-// maxCredentialsBytes is the maximum size of each TLS file.
-const maxCredentialsBytes = 1 << 20
-
 // openFile is replaced by tests.
 var openFile = os.Open
 
-// readLimited reads a file of at most maxCredentialsBytes.
+// readLimited reads a file of at most textfile.MaxBytes.
 func readLimited(path string) ([]byte, error) {
 	file, err := openFile(path)
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
-	text, err := io.ReadAll(io.LimitReader(file, maxCredentialsBytes+1))
-	if err == nil && len(text) > maxCredentialsBytes {
-		err = fmt.Errorf("%s is longer than %d bytes", path, maxCredentialsBytes)
-	}
-	return text, err
+	return textfile.ReadAll(file)
 }
 
 // checkSelf checks that c identifies the local process.

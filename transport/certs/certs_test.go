@@ -3,6 +3,7 @@ package certs_test
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -92,5 +93,50 @@ func TestEnsure_InvalidRequestWritesNothing(t *testing.T) {
 		_, err := certs.Ensure(dir, r)
 		require.ErrorIs(t, err, transport.ErrInvalid)
 		require.NoDirExists(t, dir)
+	}
+}
+
+func TestFiles_AreReadAsSaved(t *testing.T) {
+	savedForms := func(text string) map[string][]byte {
+		forms := testutil.SavedForms(text)
+		forms["indented"] = []byte("    " + strings.ReplaceAll(text, "\n", "\n    "))
+		forms["two files with BOMs"] = []byte("\uFEFF" + text + "\uFEFF" + text)
+		forms["CR"] = []byte(strings.ReplaceAll(text, "\n", "\r"))
+		forms["UTF-16 appended to UTF-8"] = append([]byte("# a bundle\n"), forms["UTF-16LE"][2:]...)
+		return forms
+	}
+	for form := range savedForms("") {
+		t.Run(form, func(t *testing.T) {
+			t.Chdir(t.TempDir())
+			request := certs.Request{Cluster: "billing", Clients: []string{"worker"}}
+			results, err := certs.Ensure(".", request)
+			require.NoError(t, err)
+			worker := results[1].Files
+			for _, path := range []string{"ca.pem", "ca.key", worker.CertFile, worker.KeyFile} {
+				text, err := os.ReadFile(path)
+				require.NoError(t, err)
+				require.NoError(t, os.WriteFile(path, savedForms(string(text))[form], 0o600))
+			}
+
+			id, err := netstream.ClientIdentity(t.Context(), worker, "")
+			require.NoError(t, err)
+			require.Equal(t, "worker", id.Client)
+
+			require.NoError(t, os.Remove(worker.CertFile))
+			_, err = certs.Ensure(".", certs.Request{Clients: request.Clients})
+			require.NoError(t, err)
+		})
+	}
+}
+
+func TestEnsure_RefusesHugeFile(t *testing.T) {
+	const size = 16 << 20
+	for _, name := range []string{"ca.pem", "ca.key", "member.pem"} {
+		t.Chdir(t.TempDir())
+		_, err := certs.Ensure(".", certs.Request{Cluster: "billing", Member: true})
+		require.NoError(t, err)
+		require.NoError(t, os.Truncate(name, size))
+		_, err = certs.Ensure(".", certs.Request{Member: true, Clients: []string{"worker"}})
+		require.ErrorContains(t, err, name+" is longer than")
 	}
 }

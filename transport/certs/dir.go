@@ -18,6 +18,7 @@ import (
 	"github.com/gofrs/flock"
 
 	"github.com/palisade-go/palisade/internal/osutil"
+	"github.com/palisade-go/palisade/internal/textfile"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -92,11 +93,14 @@ type Result struct {
 func Ensure(dir string, r Request) ([]Result, error) {
 	caFiles := files(dir, "ca")
 	existing, err := readCertificate(caFiles.CertFile)
+	if r.Cluster == "" && err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err // otherwise the error would ask for the name that the file should supply
+	}
 	if err == nil && slices.Contains(existing.Subject.Organization, caOrganization) {
 		name := existing.Subject.CommonName
 		r.Cluster = cmp.Or(r.Cluster, name)
 		if r.Cluster != name {
-			return nil, fmt.Errorf("%w: %s is for cluster %q, not %q: use one directory per cluster", transport.ErrInvalid, caFiles.CertFile, name, r.Cluster)
+			return nil, fmt.Errorf("%w: %s is for cluster %.64q, not %.64q: use one directory per cluster", transport.ErrInvalid, caFiles.CertFile, name, r.Cluster)
 		}
 	}
 	ids := r.identities()
@@ -183,7 +187,7 @@ func createCA(to transport.TLS, cluster string) (*x509.Certificate, error) {
 // issue writes a certificate. If old is not nil, it supplies the public key, because the
 // private key may have been moved to the machine that uses it.
 func issue(caFiles, to transport.TLS, template, old *x509.Certificate) (*x509.Certificate, error) {
-	pair, err := tls.LoadX509KeyPair(caFiles.CertFile, caFiles.KeyFile)
+	pair, err := readKeyPair(caFiles)
 	if err != nil {
 		return nil, fmt.Errorf("load CA: %w", err)
 	}
@@ -232,6 +236,19 @@ func ensureKey(path string) (crypto.Signer, error) {
 	return nil, fmt.Errorf("%s is not a PKCS #8 signing key", path)
 }
 
+// readKeyPair is like tls.LoadX509KeyPair, but reads the files as readPEM does.
+func readKeyPair(from transport.TLS) (tls.Certificate, error) {
+	cert, err := textfile.ReadFile(from.CertFile)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	key, err := textfile.ReadFile(from.KeyFile)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(textfile.DecodePEM(cert), textfile.DecodePEM(key))
+}
+
 func readCertificate(path string) (*x509.Certificate, error) {
 	der, err := readPEM(path)
 	if err != nil {
@@ -242,11 +259,11 @@ func readCertificate(path string) (*x509.Certificate, error) {
 
 // readPEM returns the contents of the first PEM block in a file.
 func readPEM(path string) ([]byte, error) {
-	text, err := os.ReadFile(path)
+	data, err := textfile.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
-	block, _ := pem.Decode(text)
+	block, _ := pem.Decode(textfile.DecodePEM(data))
 	if block == nil {
 		return nil, fmt.Errorf("%s is not a PEM file", path)
 	}
