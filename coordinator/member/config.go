@@ -197,7 +197,7 @@ type Config struct {
 	//	}}
 	//
 	// A tenant may use only the keys with a listed prefix. "*" applies to all tenants without an
-	// entry; if it is missing, they are unrestricted. docs/sharing.md describes each field.
+	// entry, and a file without it is invalid. docs/sharing.md describes each field.
 	//
 	// The member reads the file every second. If it is missing, empty or invalid, the member keeps
 	// the last valid policies. If there were none since Open, it serves no clients other than

@@ -6,7 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"time"
+	"unicode/utf8"
+
+	"github.com/palisade-go/palisade/internal/textfile"
 )
+
+// errNoDefault refuses a file that does not cover every tenant. A tenant whose name is misspelled
+// in such a file could use every key.
+var errNoDefault = errors.New(`"tenants" has no policy for the tenants that it does not name: ` +
+	`add "*": {"lock": [""]} to let them use every key, or "*": {"deny": true} to refuse them`)
 
 // Parse reads a policy file, whose format member.Config.PolicyFile describes. minTTL is the
 // shortest TTL that a request can have. An error begins with the number of the line.
@@ -15,8 +23,13 @@ import (
 // operator who denied a tenant at the top of the file would not notice that its old entry further
 // down still applies.
 func Parse(data []byte, minTTL time.Duration) (Rules, error) {
+	data = textfile.Decode(data)
 	atOffset := func(offset int64, err error) error {
 		return fmt.Errorf("line %d: %w", 1+bytes.Count(data[:offset], []byte("\n")), err)
+	}
+	// Package json would replace each invalid byte, and so change a prefix.
+	if i := bytes.IndexFunc(data, func(r rune) bool { return r == 0 || r == utf8.RuneError }); i >= 0 {
+		return Rules{}, atOffset(int64(i), errors.New("unknown text encoding: save the file as UTF-8"))
 	}
 	var syntax *json.SyntaxError
 	if errors.As(json.Unmarshal(data, new(json.RawMessage)), &syntax) {
@@ -34,8 +47,8 @@ func Parse(data []byte, minTTL time.Duration) (Rules, error) {
 			return err
 		})
 	})
-	if err == nil && rules.Policies == nil {
-		err = errors.New(`"tenants" is missing: to restrict nobody, write {"tenants": {}}`)
+	if err == nil && rules.Policies[DefaultName] == nil {
+		err = errNoDefault
 	}
 	if err != nil {
 		return Rules{}, atOffset(d.InputOffset(), err)

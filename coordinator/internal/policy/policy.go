@@ -94,6 +94,6 @@ type Rules struct {
 	Unknown bool
 }
 
-// For returns the policy that applies to a tenant: its own, or else the default policy, or else
-// nil.
+// For returns the policy that applies to a tenant: its own, or else the default policy. It is nil
+// if there is no policy file.
 func (r Rules) For(name string) *Policy { return cmp.Or(r.Policies[name], r.Policies[DefaultName]) }

@@ -169,6 +169,14 @@ func TestPolicy_Check(t *testing.T) {
 	}
 }
 
+func TestParse_ReadsFileAsSaved(t *testing.T) {
+	for name, data := range testutil.SavedForms("{\"tenants\": {\n\"*\": {\"lock\": [\"café/\"]}\n}}\n") {
+		rules, err := Parse(data, time.Second)
+		require.NoError(t, err, name)
+		require.Equal(t, []string{"café/"}, rules.For("any").Lock, name)
+	}
+}
+
 func TestParse(t *testing.T) {
 	rules, err := Parse([]byte(`{"tenants": {
 		"billing": {"lock": ["billing/", "{billing}"], "read": ["shared/"], "max_ttl": "1m", "max_min_hold": "1h", "max_waiters": 10},
@@ -182,11 +190,15 @@ func TestParse(t *testing.T) {
 
 	tenants := func(text string) string { return "{\"tenants\": {\n" + text + "\n}}" }
 	for text, want := range map[string]string{
-		``:                                      "line 1: unexpected end",
-		`{"tenants": {}`:                        "unexpected end",
-		`{"tenants": {}} {}`:                    "after top-level value",
-		`null`:                                  "must be an object",
-		`{}`:                                    `"tenants" is missing`,
+		``:                   "line 1: unexpected end",
+		`{"tenants": {}`:     "unexpected end",
+		`{"tenants": {}} {}`: "after top-level value",
+		`null`:               "must be an object",
+		`{}`:                 `add "*": {"lock": [""]}`,
+		tenants("\"*\": {\"lock\": [\"caf\xe9/\"]}"): "line 2: unknown text encoding",
+		"{\x00}\x00":                            "save the file as UTF-8",
+		tenants(``):                             `add "*": {"lock": [""]}`,
+		tenants(`"Reports": {"lock": ["r/"]}`):  `add "*": {"lock": [""]}`,
 		`{"billing": {}}`:                       `"billing": unknown field`,
 		tenants(`"a": {},`):                     "line 3: invalid character",
 		tenants(`"a": {"deny": true}, "a": {}`): `line 2: "tenants": "a" appears twice`,

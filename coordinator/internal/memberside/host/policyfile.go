@@ -4,14 +4,13 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"io"
 	"log/slog"
-	"os"
 	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/textfile"
 )
 
 // This file keeps a member's policies current with the file that member.Config.PolicyFile names.
@@ -21,8 +20,6 @@ import (
 
 // PolicyReloadInterval is the time between two reads of the file.
 const PolicyReloadInterval = time.Second
-
-const maxPolicyFileBytes = 1 << 20
 
 // policyFileState is the result of the reads so far.
 type policyFileState struct {
@@ -71,17 +68,9 @@ func (f *policyFile) Run(ctx context.Context, changed func()) {
 // load opens the path anew and compares the contents. Kubernetes updates a ConfigMap by replacing a
 // symbolic link, and an edit need not change the size or the modification time.
 func (f *policyFile) load(previous policyFileState) (policyFileState, error) {
-	file, err := os.Open(f.path)
+	data, err := textfile.ReadFile(f.path)
 	if err != nil {
 		return policyFileState{}, err
-	}
-	defer file.Close()
-	data, err := io.ReadAll(io.LimitReader(file, maxPolicyFileBytes+1))
-	if err != nil {
-		return policyFileState{}, err
-	}
-	if len(data) > maxPolicyFileBytes {
-		return policyFileState{}, fmt.Errorf("the file has more than %d bytes", maxPolicyFileBytes)
 	}
 	digest := fmt.Sprintf("%x", sha256.Sum256(data))
 	if digest == previous.Digest {

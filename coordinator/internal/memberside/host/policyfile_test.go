@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/textfile"
 )
 
 func TestPolicyFile_KeepsLastValidContents(t *testing.T) {
@@ -38,7 +40,8 @@ func TestPolicyFile_KeepsLastValidContents(t *testing.T) {
 		require.True(t, reload().Rules.Unknown)
 		require.True(t, swap("").Rules.Unknown)
 
-		const denyA, denyB = `{"tenants": {"a": {"deny": true}}}`, `{"tenants": {"b": {"deny": true}}}`
+		const denyA = `{"tenants": {"a": {"deny": true}, "*": {}}}`
+		const denyB = `{"tenants": {"b": {"deny": true}, "*": {}}}`
 		valid := swap(denyA)
 		require.True(t, valid.Rules.For("a").Deny)
 		requireKept := func(s policyFileState) {
@@ -48,10 +51,10 @@ func TestPolicyFile_KeepsLastValidContents(t *testing.T) {
 		for n := range len(denyB) {
 			requireKept(swap(denyB[:n]))
 		}
-		requireKept(swap(denyB + strings.Repeat(" ", maxPolicyFileBytes)))
+		requireKept(swap(denyB + strings.Repeat(" ", textfile.MaxBytes)))
 		require.Equal(t, valid, swap(denyA))
 		require.NoError(t, os.Remove("..data"))
 		requireKept(reload())
-		require.Nil(t, swap(denyB).Rules.For("a"))
+		require.False(t, swap(denyB).Rules.For("a").Deny)
 	})
 }

@@ -50,6 +50,7 @@ func (r *run) changePolicy() (marker string) {
 	}
 	type object = map[string]any
 	data, err := json.Marshal(object{"tenants": object{
+		"*":        object{"lock": []string{""}},
 		deniedName: object{"deny": true},
 		restrictedName: object{
 			"lock": prefixes, "read": []string{marker},

@@ -3,6 +3,7 @@ package harness
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -17,7 +18,7 @@ import (
 type PolicyFile string
 
 // NewPolicyFile creates a policy file. tenants is the text between the braces of its field
-// "tenants".
+// "tenants". Unless it has a policy for "*", the other tenants may use every key.
 func NewPolicyFile(t testing.TB, tenants string) PolicyFile {
 	f := PolicyFile(filepath.Join(t.TempDir(), "policies.json"))
 	f.Write(t, tenants)
@@ -31,6 +32,13 @@ func (f PolicyFile) Option() locktest.Option {
 
 // Write replaces the contents atomically.
 func (f PolicyFile) Write(t testing.TB, tenants string) {
+	const allowOthers = `"*": {"lock": [""]}`
+	switch {
+	case tenants == "":
+		tenants = allowOthers
+	case !strings.Contains(tenants, `"*"`):
+		tenants += ", " + allowOthers
+	}
 	temporary := string(f) + ".new"
 	require.NoError(t, os.WriteFile(temporary, []byte(`{"tenants": {`+tenants+`}}`), 0o600))
 	require.NoError(t, os.Rename(temporary, string(f)))
