@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -78,6 +79,32 @@ func TestFailure_DeletedWAL(t *testing.T) {
 		require.ErrorIs(t, save(3), os.ErrNotExist)
 		require.ErrorIs(t, s.Close(), os.ErrNotExist)
 	})
+}
+
+func TestFailure_TruncatedWAL(t *testing.T) {
+	for name, entryBytes := range map[string]int{"within the padding": 1, "beyond the padding": walPadding} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				dir := t.TempDir()
+				s, err := open(dir, Options{FS: vfs.Default}, 8*walPadding)
+				require.NoError(t, err)
+				require.NoError(t, s.SaveRaftState([]raftpb.Update{update(raftpb.State{Term: 1})}, 1))
+				logs, err := filepath.Glob(filepath.Join(dir, "*", "*.log"))
+				require.NoError(t, err)
+				require.NotEmpty(t, logs)
+				for _, log := range logs {
+					require.NoError(t, os.Truncate(log, 0))
+				}
+
+				time.Sleep(fileCheckInterval)
+				entry := raftpb.Entry{Term: 1, Index: 1, Cmd: make([]byte, entryBytes)}
+				err = s.SaveRaftState([]raftpb.Update{update(raftpb.State{Term: 1}, entry)}, 1)
+				closeErr := s.Close()
+				require.ErrorContains(t, err, "was truncated")
+				require.ErrorContains(t, closeErr, "was truncated")
+			})
+		})
+	}
 }
 
 // An iterator reports a failed read only by ending early. Dragonboat would take that for the end of

@@ -61,6 +61,7 @@ type paddedFile struct {
 	name    string
 	written int64 // bytes written by Pebble
 	size    int64 // including padding
+	reached int64 // the size that the file has at least; less than size if padding has failed
 
 	checked time.Time // when checkPresent last looked at the file
 }
@@ -71,13 +72,22 @@ func newPaddedFile(fs vfs.FS, name string, file vfs.File) *paddedFile {
 	f := &paddedFile{File: file, fs: fs, name: name}
 	if info, err := file.Stat(); err == nil {
 		f.size = info.Size()
+		f.reached = info.Size()
 	}
 	return f
 }
 
 func (f *paddedFile) Write(p []byte) (int, error) {
+	// A write that reaches the end gives a truncated file its expected size again, so no later
+	// check would notice the hole.
+	if f.written+int64(len(p)) >= f.reached {
+		if err := f.checkSize(); err != nil {
+			return 0, err
+		}
+	}
 	n, err := f.File.Write(p)
 	f.written += int64(n)
+	f.reached = max(f.reached, f.written)
 	if err == nil && f.written > f.size {
 		f.grow()
 	}
@@ -88,7 +98,9 @@ func (f *paddedFile) Write(p []byte) (int, error) {
 // still have room for entries.
 func (f *paddedFile) grow() {
 	f.size = (f.written/walPadding + 1) * walPadding
-	_, _ = f.File.WriteAt(zeros[:f.size-f.written], f.written)
+	if _, err := f.File.WriteAt(zeros[:f.size-f.written], f.written); err == nil {
+		f.reached = f.size
+	}
 }
 
 func (f *paddedFile) Sync() error     { return cmp.Or(f.File.Sync(), f.checkPresent()) }
@@ -110,12 +122,21 @@ func (f *paddedFile) checkPresent() error {
 		return nil
 	}
 	f.checked = time.Now()
+	return f.checkSize()
+}
+
+// checkSize fails if the file is missing, or is shorter than it has been.
+//
+// The size must include the padding. After logrotate has truncated the file, Pebble writes the
+// next record at its old offset. That leaves a hole, and a file as long as all that Pebble wrote.
+func (f *paddedFile) checkSize() error {
 	info, err := f.fs.Stat(f.name)
 	if err != nil {
 		return err
 	}
-	if info.Size() < f.written {
-		return fmt.Errorf("%s was truncated from %d to %d bytes", f.name, f.written, info.Size())
+	if info.Size() < f.reached {
+		return fmt.Errorf("%s was truncated from %d to %d bytes: exclude the data directory from log rotation",
+			f.name, f.reached, info.Size())
 	}
 	return nil
 }
