@@ -125,6 +125,9 @@ func (c ClientConfig) validateCommon(check *setting.Checker, electionTimeout, ma
 			check.Addf("Observers[%d] is nil", i)
 		}
 	}
+	if err := statemachine.CheckCodecs(); err != nil {
+		check.Addf("%w", err)
+	}
 }
 
 // validate checks the fields that member.Config lacks, and returns the client's
