@@ -29,8 +29,9 @@ var hostname = os.Hostname
 //	PALISADE_KEY=certs/member.key
 //
 // Every other field that holds data has a variable too, such as PALISADE_ZONE or PALISADE_MAX_TTL;
-// docs/configuration.md lists them. An empty variable counts as unset. Logger is slog.Default(),
-// which also gets a warning for each unknown variable that begins with PALISADE_.
+// docs/configuration.md lists them. An empty variable counts as unset, and one with a comment or
+// quotes is invalid. Logger is slog.Default(), which also gets a warning for each unknown variable
+// that begins with PALISADE_.
 //
 // ConfigFromEnv reads the certificate files, and checks the configuration as Open does. The error
 // wraps [coordinator.ErrInvalid], and lists every problem with the name of its variable.
@@ -56,7 +57,7 @@ func ConfigFromEnv() (Config, error) {
 		TTL:             common.TTL,
 		ElectionTimeout: env.Duration(setting.ElectionTimeout),
 		Limits:          common.Limits,
-		PolicyFile:      env.String(setting.PolicyFile),
+		PolicyFile:      env.Path(setting.PolicyFile),
 		ClientLimits: ClientLimits{
 			MaxConnections: env.NonzeroInt(setting.MaxClientConnections),
 			MaxSessions:    env.NonzeroInt(setting.MaxClientSessions),
@@ -89,13 +90,22 @@ func invalidError(op string, problems []error) error {
 var shellSyntax = regexp.MustCompile(`^["'~$]|\$[({]|/\$[A-Z_]+(/|$)`)
 
 func readDir(env *setting.Env) string {
-	dir := env.String(setting.Dir)
+	dir := env.Raw(setting.Dir)
 	info, err := os.Stat(dir)
+	_, syntax := setting.CutShellSyntax(os.Getenv(setting.Dir.Variable))
+	if syntax == "" && shellSyntax.MatchString(dir) {
+		syntax = "a quote, a tilde or a variable"
+	}
 	switch {
-	case shellSyntax.MatchString(dir):
-		// For example, docker run --env-file keeps quotes. Open would create a directory with that
-		// name outside the volume, and the data would be lost with the container.
-		env.Addf("%v is %q, which no shell has expanded: set it to a plain path", setting.Dir, dir)
+	case syntax != "":
+		// For example, docker run --env-file keeps comments and quotes. Open would create a
+		// directory with that name outside the volume, and the data would be lost with the container.
+		advice := "set it to a plain path"
+		if err == nil {
+			// The member has run there. With only a corrected path, it would start without its data.
+			advice = "a directory of that name exists, so move it to the intended path first, and then " + advice
+		}
+		env.Addf("%v is %.256q, with %s that no shell has handled: %s", setting.Dir, dir, syntax, advice)
 	case errors.Is(err, fs.ErrNotExist): // Open creates it
 	case err != nil:
 		env.Addf("%v: %w; set it to a directory that this process can write", setting.Dir, err)

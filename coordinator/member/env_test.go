@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -193,6 +194,58 @@ func requireProblems(t *testing.T, err error, patterns string) {
 		require.Regexp(t, strings.ReplaceAll(pattern, "$", setting.Prefix), err.Error())
 	}
 	require.NotContains(t, err.Error(), "secret")
+}
+
+func TestConfigFromEnv_RefusesCommentsAndQuotes(t *testing.T) {
+	useCertificates(t)
+	const others = "TTL=20s|SIZE=3|ZONE=z|NAME=n|LISTEN=:9|POLICY_FILE=p.json|MAX_CLIENT_BYTES=9Mi|DEVELOPMENT=false"
+	for entry := range strings.SplitSeq(memberEnv+"|"+others, "|") {
+		name, value, _ := strings.Cut(entry, "=")
+		for format, want := range map[string]string{
+			"%s   # a note": "a comment",
+			"%s\t#note":     "a comment",
+			`"%s"`:          "quotes",
+			"'%s' # a note": "a comment and quotes",
+		} {
+			setEnv(t, memberEnv, name+"="+fmt.Sprintf(format, value))
+			_, err := ConfigFromEnv()
+			requireProblems(t, err, "$"+name+" .*"+want)
+			require.NotContains(t, err.Error(), "move it")
+		}
+	}
+}
+
+func TestConfigFromEnv_MisnamedDirectoryExists(t *testing.T) {
+	t.Chdir(t.TempDir())
+	const dir = "data   # the volume"
+	require.NoError(t, os.Mkdir(dir, 0o700))
+	setEnv(t, podEnv, "DIR="+dir)
+	_, err := OpenOrConnect(t.Context())
+	requireProblems(t, err, "$DIR .* a comment .* move it to the intended path first")
+}
+
+func TestConfigFromEnv_AcceptsNumberSignInPaths(t *testing.T) {
+	useCertificates(t)
+	require.NoError(t, os.Rename("ca.pem", "ca #2.pem"))
+	setEnv(t, memberEnv, "DIR=data#2|CACERT=ca #2.pem", `LOCK_KEY="order #2"`)
+	cfg, err := ConfigFromEnv()
+	require.NoError(t, err)
+	require.Equal(t, "data#2", cfg.Dir)
+	require.Equal(t, "ca #2.pem", cfg.TLS.CAFile)
+}
+
+func TestConfigFromEnv_OmitsMostOfLongValue(t *testing.T) {
+	useCertificates(t)
+	long := strings.Repeat("x-", 60_000)
+	for _, s := range setting.All {
+		name := strings.TrimPrefix(s.Variable, setting.Prefix)
+		setEnv(t, memberEnv, name+"="+long)
+		_, memberErr := ConfigFromEnv()
+		setEnv(t, clientEnv, name+"="+long)
+		_, clientErr := coordinator.ClientConfigFromEnv()
+		assert.Less(t, len(fmt.Sprint(memberErr)), 1000, name)
+		assert.Less(t, len(fmt.Sprint(clientErr)), 1000, name)
+	}
 }
 
 func TestConfigFromEnv_Errors(t *testing.T) {

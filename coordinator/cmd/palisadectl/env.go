@@ -31,11 +31,10 @@ func (c *cli) settingValue(s setting.Setting) string {
 		return ""
 	}
 	if !flag.Changed {
-		value := strings.TrimSpace(os.Getenv(s.Variable))
-		if value == "" && s == setting.Seeds {
+		if s == setting.Seeds && !setting.Environment().IsSet(s) {
 			return memberEndpoints()
 		}
-		return value
+		return os.Getenv(s.Variable)
 	}
 	if list, ok := flag.Value.(pflag.SliceValue); ok {
 		return strings.Join(list.GetSlice(), ",")
@@ -45,7 +44,7 @@ func (c *cli) settingValue(s setting.Setting) string {
 
 // memberEndpoints returns the members' addresses if palisadectl runs in the environment of one.
 func memberEndpoints() string {
-	return setting.Environment().String(setting.MemberSeeds)
+	return setting.Environment().Raw(setting.MemberSeeds)
 }
 
 // settingName returns the flag or the variable that supplied s, or both if neither did.
@@ -58,6 +57,8 @@ func (c *cli) settingName(s setting.Setting) string {
 		return "--" + flag.Name
 	case setting.Environment().IsSet(s):
 		return s.Variable
+	case s == setting.Seeds && memberEndpoints() != "":
+		return setting.MemberSeeds.Variable
 	}
 	return "--" + flag.Name + " (" + s.Variable + ")"
 }

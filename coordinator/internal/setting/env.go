@@ -17,12 +17,13 @@ import (
 // and for a malformed one, which they add to the problems.
 type Env struct {
 	Checker
-	lookup func(Setting) string
+	lookup   func(Setting) string
+	reported map[Setting]bool // the settings for which String has added a problem
 }
 
 // NewEnv returns an Env that takes values from lookup, and names settings with name.
 func NewEnv(lookup, name func(Setting) string) *Env {
-	return &Env{Checker: Checker{name: name}, lookup: lookup}
+	return &Env{Checker: Checker{name: name}, lookup: lookup, reported: map[Setting]bool{}}
 }
 
 // Environment returns an Env for the environment variables of this process.
@@ -33,12 +34,55 @@ func Environment() *Env {
 	)
 }
 
-// String returns the value without surrounding white space, such as the line break at the end of a
+// Raw returns the value without surrounding white space, such as the line break at the end of a
 // Kubernetes Secret.
-func (e *Env) String(s Setting) string { return strings.TrimSpace(e.lookup(s)) }
+func (e *Env) Raw(s Setting) string { return strings.TrimSpace(e.lookup(s)) }
+
+// String is like Raw, but adds a problem if the value has a comment or quotes. It then returns the
+// value without them, so that no other check reports the same mistake.
+func (e *Env) String(s Setting) string {
+	value, removed := CutShellSyntax(e.lookup(s))
+	if removed != "" && !e.reported[s] {
+		e.reported[s] = true
+		// The value is not shown, because it may be a private key.
+		e.Addf("%v has %s, which no shell has removed: set it to the value alone", s, removed)
+	}
+	return value
+}
+
+// Path is like String, but accepts any name of a file that exists.
+func (e *Env) Path(s Setting) string {
+	if _, err := os.Stat(e.Raw(s)); err == nil {
+		return e.Raw(s)
+	}
+	return e.String(s)
+}
+
+var (
+	comment = regexp.MustCompile(`\s#.*|^#(\s.*)?$`)
+	quotes  = regexp.MustCompile(`(?s)^["'“‘](.*)["'”’]$`)
+)
+
+// CutShellSyntax returns text without comments, enclosing quotes and surrounding white space. It
+// also describes the comments and quotes, or returns "" if there were none.
+//
+// A shell removes both from an assignment. In an env file, Docker keeps both as part of the value,
+// and systemd keeps a comment.
+func CutShellSyntax(text string) (value, removed string) {
+	var found []string
+	if comment.MatchString(text) {
+		found = append(found, "a comment")
+	}
+	value = strings.TrimSpace(comment.ReplaceAllString(text, ""))
+	if match := quotes.FindStringSubmatch(value); match != nil {
+		found = append(found, "quotes")
+		value = match[1]
+	}
+	return value, strings.Join(found, " and ")
+}
 
 // IsSet reports whether s has a value that is not empty.
-func (e *Env) IsSet(s Setting) bool { return e.String(s) != "" }
+func (e *Env) IsSet(s Setting) bool { return e.Raw(s) != "" }
 
 // NamesOfSet returns the names of those settings that are set.
 func (e *Env) NamesOfSet(settings ...Setting) []string {
@@ -66,7 +110,7 @@ func (e *Env) List(s Setting) []string {
 // parse converts the value of s. want completes the phrase "must be".
 func parse[T any](e *Env, s Setting, want string, convert func(string) (T, error)) T {
 	var zero T
-	if !e.IsSet(s) {
+	if e.String(s) == "" {
 		return zero
 	}
 	value, err := convert(e.String(s))
@@ -82,7 +126,7 @@ func parse[T any](e *Env, s Setting, want string, convert func(string) (T, error
 func parseNonzero[T comparable](e *Env, s Setting, want string, convert func(string) (T, error)) T {
 	var zero T
 	value := parse(e, s, want, convert)
-	if value == zero && e.IsSet(s) && e.Known(s) {
+	if value == zero && e.String(s) != "" && e.Known(s) {
 		e.Rejectf(s, "%v is %.64q: must be positive; unset it to use the default", s, e.String(s))
 	}
 	return value

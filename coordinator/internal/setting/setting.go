@@ -9,6 +9,7 @@ package setting
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 
 	"github.com/palisade-go/palisade/internal/netstream"
@@ -111,8 +112,11 @@ func (c *Checker) Addf(format string, args ...any) {
 func (c *Checker) add(format string, args []any) {
 	named := slices.Clone(args)
 	for i, arg := range args {
-		if s, ok := arg.(Setting); ok {
-			named[i] = c.Name(s)
+		switch arg := arg.(type) {
+		case Setting:
+			named[i] = c.Name(arg)
+		case *fs.PathError: // the path is a setting's value, which may be of any length
+			named[i] = &fs.PathError{Op: arg.Op, Path: fmt.Sprintf("%.256s", arg.Path), Err: arg.Err}
 		}
 	}
 	c.Problems = append(c.Problems, fmt.Errorf(format, named...))

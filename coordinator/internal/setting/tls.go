@@ -38,7 +38,7 @@ func (e *Env) TLS() transport.TLS {
 	if len(e.Problems) > before {
 		e.MarkUnknown(Cert)
 	}
-	return transport.TLS{CAFile: e.String(CACert), CertFile: e.String(Cert), KeyFile: e.String(Key), Mapper: mapper}
+	return transport.TLS{CAFile: e.Path(CACert), CertFile: e.Path(Cert), KeyFile: e.Path(Key), Mapper: mapper}
 }
 
 // base64Line matches part of any private key in base64. The shortest, for Ed25519, has 64
@@ -49,7 +49,7 @@ var base64Line = regexp.MustCompile(`[A-Za-z0-9+/]{60}`)
 func (e *Env) checkFile(s Setting) {
 	const pemStart, pemStartInBase64 = "-----BEGIN", "LS0tLS1CRUdJT"
 	const advice = "set it to the path of a PEM file that this process can read"
-	path := e.String(s)
+	path := e.Path(s)
 	info, statErr := os.Stat(path)
 	switch {
 	case path == "":
