@@ -106,7 +106,7 @@ func (c Cluster) Lookup(name string) (coordinator.NodeID, error) {
 	}
 	switch len(matches) {
 	case 0:
-		return 0, catalog.ErrNotMember.Errorf("no member is named %q; the members are %s", name, strings.Join(labels, ", "))
+		return 0, catalog.ErrNotMember.Errorf("no member is named %.256q; the members are %s", name, strings.Join(labels, ", "))
 	case 1:
 		return id, nil
 	}

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"os/signal"
 	"syscall"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/internal/textfile"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -118,7 +120,8 @@ func handleCommand(use, short string, run func(context.Context, coordinator.Hand
 		RunE: func(cmd *cobra.Command, args []string) error {
 			handle := coordinator.Handle(args[0])
 			if handle == "-" {
-				_, _ = fmt.Fscan(cmd.InOrStdin(), &handle) // after an error, the handle is malformed
+				stdin := textfile.NewReader(io.LimitReader(cmd.InOrStdin(), maxStdinBytes))
+				_, _ = fmt.Fscan(stdin, &handle) // after an error, the handle is malformed
 			}
 			if handle.Token() == 0 {
 				return exitf(exitUsage, "HANDLE is malformed: pass the whole line that 'lock acquire' printed")

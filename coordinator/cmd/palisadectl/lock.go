@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -117,7 +119,7 @@ by key. The table has one row for each lease or delay, up to 32 for a key. Use
 lock inspect to see more of them.
 
 To read a long list in pages, set --limit, and pass the last key of each page to
---after.
+--after. With --quoted, pass it as the table prints it.
 
 The list needs a quorum in every group. It is not a consistent snapshot.`,
 		Example: "  palisadectl lock list --prefix invoice/ --limit 100",
@@ -127,7 +129,14 @@ The list needs a quorum in every group. It is not a consistent snapshot.`,
 	list.Flags().StringVar(&keys.prefix, "prefix", "", "list only the keys with this prefix")
 	list.Flags().StringVar(&keys.after, "after", "", "list only the keys that sort after this one")
 	list.Flags().UintVar(&keys.limit, "limit", 0, "list at most this many keys (0 means all)")
-	list.RunE = func(cmd *cobra.Command, _ []string) error {
+	quoted := list.Flags().Bool(quotedFlag, false, "--prefix and --after may be in double quotes and have escapes, as tables print keys")
+	list.RunE = func(cmd *cobra.Command, _ []string) (err error) {
+		if keys.prefix, err = parseKeyFlag("prefix", keys.prefix, *quoted); err != nil {
+			return err
+		}
+		if keys.after, err = parseKeyFlag("after", keys.after, *quoted); err != nil {
+			return err
+		}
 		return c.withQuorum(cmd.Context(), allGroups, func(ctx context.Context, client *coordinator.Coordinator) error {
 			return c.listLocks(ctx, client, keys)
 		})
@@ -185,6 +194,27 @@ func parseKey(cmd *cobra.Command, arg string) (string, error) {
 		return "", exitf(exitUsage, `KEY is %q: with --quoted, it must be in double quotes, such as '"a\x00b"'`, arg)
 	}
 	return key, nil
+}
+
+// parseKeyFlag returns the key that the value of a flag of lock list names. quoted is the value of
+// quotedFlag.
+//
+// Without that flag, it refuses a key that a table has quoted. A script that passed such a key to
+// --after would get the keys after its quotation mark, and so the same page forever.
+func parseKeyFlag(name, value string, quoted bool) (string, error) {
+	if !strings.HasPrefix(value, `"`) {
+		return value, nil
+	}
+	key, err := strconv.Unquote(value)
+	switch {
+	case quoted && err != nil:
+		return "", exitf(exitUsage, `--%s is %q: with --quoted, it must be a valid string, such as '"a\x00b"'`, name, value)
+	case quoted:
+		return key, nil
+	case err == nil && needsQuotes(key):
+		return "", exitf(exitUsage, "--%s is a quoted key: add --quoted", name)
+	}
+	return value, nil
 }
 
 // keyRange selects the keys that lock list prints.
@@ -339,6 +369,9 @@ the policy file first, or it can take new locks.`,
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *reason == "" {
 			return exitf(exitUsage, "--reason is required")
+		}
+		if len(*tenant) > statemachine.MaxNameBytes {
+			return exitf(exitUsage, "--tenant has %d bytes: a name has at most %d", len(*tenant), statemachine.MaxNameBytes)
 		}
 		if *tenant != "" {
 			return c.withQuorum(cmd.Context(), allGroups, func(ctx context.Context, client *coordinator.Coordinator) error {

@@ -45,6 +45,10 @@ const (
 	exitSignalBase  = 128
 )
 
+// maxStdinBytes limits what a command reads from standard input. The longest handle fits twice,
+// even in UTF-16.
+const maxStdinBytes = 4096
+
 // exitError selects the exit code. An empty message is not printed.
 type exitError struct {
 	code    int
@@ -156,7 +160,7 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) *exit
 	if errors.Is(err, protocol.ErrNoMemberReached) {
 		err = fmt.Errorf("%w, in %s", err, c.settingName(setting.Seeds))
 	}
-	c.logf("palisadectl: %v", err)
+	c.logf("palisadectl: %s", abbreviate(err.Error()))
 	if exit.code == exitUsage {
 		c.logf("Run '%s --help' for usage.", cmd.CommandPath())
 	}

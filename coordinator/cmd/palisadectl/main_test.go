@@ -286,6 +286,20 @@ func TestLock_QuotedKey(t *testing.T) {
 	expect(t, revoke+" --quoted", 0, "Revoked token")
 }
 
+func TestLock_ListsAfterQuotedKey(t *testing.T) {
+	member := newTestCluster(t).first
+	for _, key := range []string{"k\x00a", "k\x00b", "z"} {
+		lease, err := member.Acquire(t.Context(), key)
+		require.NoError(t, err)
+		defer lease.ReleaseAsync()
+	}
+	expect(t, `lock list --limit 1 --quoted --after "k\x00a"`, 0, `^KEY.*\n"k\\x00b" .*\n$`)
+	expect(t, `lock list --quoted --prefix "k\x00" --after "k\u0000a"`, 0, `^KEY.*\n"k\\x00b" .*\n$`)
+	expect(t, `lock list --quoted --after l`, 0, `^KEY.*\nz .*\n$`)
+	expect(t, `lock list --quoted --after "k`, exitUsage, "must be a valid string")
+	expect(t, `lock list --after "k\x00a"`, exitUsage, "add --quoted")
+}
+
 func TestLock_WatchAndRevoke(t *testing.T) {
 	member := newTestCluster(t).first
 	var lease *coordinator.Lease

@@ -36,6 +36,24 @@ func (c *cli) logf(format string, args ...any) {
 	fmt.Fprintln(c.stderr, escape(fmt.Sprintf(format, args...)))
 }
 
+// abbreviate omits the middle of each very long line of an error. Such a line quotes an argument or
+// a variable that is far too long, as the errors of packages cobra and os do. Its ends name the
+// problem and the remedy.
+func abbreviate(message string) string {
+	const (
+		maxLineBytes = 4096
+		keptBytes    = 200 // at each end
+	)
+	lines := strings.Split(message, "\n")
+	for i, line := range lines {
+		if len(line) > maxLineBytes {
+			ends := line[:keptBytes] + "…" + line[len(line)-keptBytes:]
+			lines[i] = strings.ToValidUTF8(ends, "")
+		}
+	}
+	return strings.Join(lines, "\n")
+}
+
 // escape replaces unprintable characters, except newlines, with JSON escapes. Package
 // json leaves DEL, C1 controls and bidirectional overrides in its output. Since Go 1.27, it also
 // leaves the replacement character for invalid UTF-8, which earlier versions escaped.
@@ -67,13 +85,19 @@ func (t table) row(cells ...any) {
 		switch {
 		case s == "":
 			s = "-"
-		case s == "-", s[0] == '"', s != strings.TrimSpace(s), !utf8.ValidString(s),
-			strings.ContainsFunc(s, func(r rune) bool { return !strconv.IsPrint(r) }):
+		case needsQuotes(s):
 			s = strconv.Quote(s)
 		}
 		texts[i] = s
 	}
 	fmt.Fprintln(t.w, strings.Join(texts, "\t"))
+}
+
+// needsQuotes reports whether a table quotes the cell s.
+func needsQuotes(s string) bool {
+	ambiguous := s == "-" || strings.HasPrefix(s, `"`) || s != strings.TrimSpace(s)
+	unprintable := !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return !strconv.IsPrint(r) })
+	return ambiguous || unprintable
 }
 
 // These widths of a last column keep status within 100 columns, unless the members have long names.

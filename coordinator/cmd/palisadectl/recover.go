@@ -93,7 +93,7 @@ func (c *cli) confirm(ctx context.Context, stdin io.Reader) error {
 		"If the old cluster keeps running elsewhere, a key can have two holders.\nType 'yes' to confirm:")
 	answer := make(chan string, 1)
 	go func() {
-		line, _ := bufio.NewReader(stdin).ReadString('\n') // an error leaves the answer incomplete
+		line, _ := bufio.NewReader(io.LimitReader(stdin, maxStdinBytes)).ReadString('\n') // an error leaves the answer incomplete
 		answer <- strings.TrimSpace(line)
 	}()
 	select {
