@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -99,6 +100,43 @@ func TestLocker_RetriesOnlyWithinTick(t *testing.T) {
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
 	cluster.Heal()
 	require.NoError(t, <-result)
+}
+
+func TestLocker_ReportsJobsThatShareName(t *testing.T) {
+	for jobs, reported := range map[int]bool{1: false, 2: true} {
+		synctest.Test(t, func(t *testing.T) {
+			var log testutil.Buffer
+			cluster := locktest.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) {
+				cfg.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelError}))
+			}))
+			s, err := gocron.NewScheduler(gocron.WithDistributedLocker(newLocker(t, cluster.Node(1).Coordinator(), time.Hour)))
+			require.NoError(t, err)
+			defer func() { require.NoError(t, s.Shutdown()) }()
+			var runs atomic.Int32
+			lockErrors := make(chan error, jobs)
+			onLockError := gocron.AfterLockError(func(_ uuid.UUID, _ string, err error) { lockErrors <- err })
+			task := gocron.NewTask(func() { runs.Add(1) })
+			for range jobs {
+				_, err := s.NewJob(gocron.OneTimeJob(gocron.OneTimeJobStartImmediately()), task, gocron.WithEventListeners(onLockError))
+				require.NoError(t, err)
+			}
+
+			cluster.Isolate(1) // so that the calls of Lock overlap
+			s.Start()
+			time.Sleep(time.Second)
+			cluster.Heal()
+			time.Sleep(time.Minute)
+
+			require.EqualValues(t, 1, runs.Load())
+			require.Len(t, lockErrors, jobs-1)
+			require.Equal(t, reported, strings.Contains(log.String(), "WithName"))
+			if reported {
+				err := <-lockErrors
+				require.ErrorIs(t, err, coordinator.ErrInvalid)
+				require.ErrorContains(t, err, "WithName")
+			}
+		})
+	}
 }
 
 func newElector(t *testing.T, c *coordinator.Coordinator) *gocronlock.Elector {

@@ -41,7 +41,7 @@ type Locker struct {
 	timeout time.Duration
 
 	mu   sync.Mutex
-	runs map[string]*coordinator.Lease // by job name; the lease is nil during Lock
+	runs map[string]*run // by job name, from the start of Lock
 }
 
 var _ gocron.Locker = (*Locker)(nil)
@@ -85,7 +85,7 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 		opts:   opts,
 		// A later grant could follow the end of another scheduler's hold for the same tick.
 		timeout: hold * 3 / 4,
-		runs:    map[string]*coordinator.Lease{},
+		runs:    map[string]*run{},
 	}, nil
 }
 
@@ -95,35 +95,52 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 // During an outage, Lock retries for three quarters of the hold described in [NewLocker]. It
 // otherwise fails like [coordinator.Coordinator.TryAcquire]. gocron does not log these errors,
 // so Lock logs all but ErrLocked and a cancellation to the Coordinator's Logger.
+//
+// If another call is still locking the same name, Lock concludes that two jobs share the name. It
+// then logs an error and returns [coordinator.ErrInvalid].
 func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
-	name = strings.Clone(name)
-	// A run that has lost its lease also excludes the next, or Lease would give it the new token.
-	l.mu.Lock()
-	_, running := l.runs[name]
-	if !running {
-		l.runs[name] = nil
-	}
-	l.mu.Unlock()
-	if running {
-		return nil, fmt.Errorf("gocronlock: job %q is still running: %w", name, coordinator.ErrLocked)
+	r := &run{locker: l, name: strings.Clone(name), deadline: time.Now().Add(l.timeout)}
+	key := l.prefix + r.name
+	if err := l.begin(r); err != nil {
+		if errors.Is(err, coordinator.ErrInvalid) {
+			l.c.Logger().Error("gocronlock: skipping a job because another has its name; name each job with gocron.WithName", "key", key)
+		}
+		return nil, err
 	}
 
-	lease, err := l.acquire(ctx, l.prefix+name)
+	lease, err := l.acquire(ctx, key, r.deadline)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, coordinator.ErrLocked) {
-		l.c.Logger().Warn("gocronlock: skipping a tick", "key", l.prefix+name, "cause", err)
+		l.c.Logger().Warn("gocronlock: skipping a tick", "key", key, "cause", err)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err != nil {
-		delete(l.runs, name)
+		delete(l.runs, r.name)
 		return nil, err
 	}
-	l.runs[name] = lease
-	return &run{l, name, lease}, nil
+	r.lease = lease
+	return r, nil
 }
 
-func (l *Locker) acquire(ctx context.Context, key string) (*coordinator.Lease, error) {
-	deadline := time.Now().Add(l.timeout)
+// begin records r, unless another run has its name.
+//
+// A run that has lost its lease also excludes the next, or Lease would give it the new token.
+func (l *Locker) begin(r *run) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	other := l.runs[r.name]
+	switch {
+	case other == nil:
+		l.runs[r.name] = r
+		return nil
+	case other.lease == nil && time.Now().Before(other.deadline):
+		// A job's next tick comes after that deadline, so this call is for another job.
+		return fmt.Errorf("gocronlock: %w: two jobs have the name %q: name each job with gocron.WithName", coordinator.ErrInvalid, r.name)
+	}
+	return fmt.Errorf("gocronlock: job %q is still running: %w", r.name, coordinator.ErrLocked)
+}
+
+func (l *Locker) acquire(ctx context.Context, key string, deadline time.Time) (*coordinator.Lease, error) {
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	for {
@@ -151,20 +168,24 @@ func (l *Locker) acquire(ctx context.Context, key string) (*coordinator.Lease, e
 func (l *Locker) Lease(name string) *coordinator.Lease {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.runs[name]
+	if r := l.runs[name]; r != nil {
+		return r.lease
+	}
+	return nil
 }
 
 // run is the lock of one run of a job.
 type run struct {
-	locker *Locker
-	name   string
-	lease  *coordinator.Lease
+	locker   *Locker
+	name     string
+	deadline time.Time          // of Lock
+	lease    *coordinator.Lease // nil during Lock; guarded by locker.mu until then
 }
 
 // Unlock is called by gocron after the job has returned, even if the scheduler stopped earlier.
 func (r *run) Unlock(ctx context.Context) error {
 	r.locker.mu.Lock()
-	if r.locker.runs[r.name] == r.lease {
+	if r.locker.runs[r.name] == r {
 		delete(r.locker.runs, r.name)
 	}
 	r.locker.mu.Unlock()
