@@ -26,6 +26,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -37,8 +38,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 )
 
-// A Lock is a [resourcelock.Interface] for one elector. Coordinated leader election is not
-// supported. Lease may be called from any goroutine.
+// A Lock is a [resourcelock.Interface] for one elector. The elector's options Coordinated and
+// Recovery are not supported, and [Lock.Run] refuses them. Lease may be called from any goroutine.
 //
 // ReleaseOnCancel does not free the key, because the elector acts on it before its work has
 // stopped. Use [Lock.Run], or call [Lock.Release]. Otherwise the key is released when its
@@ -144,6 +145,9 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 		return fmt.Errorf("kubelock: %w: OnStartedLeading and OnStoppedLeading are required, and LeaseDuration must be %v, as for New",
 			coordinator.ErrInvalid, l.leaseDuration)
 	}
+	if err := checkOptions(config); err != nil {
+		return err
+	}
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	l.stopRun = stop
@@ -198,6 +202,22 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 		return fmt.Errorf("kubelock: %w", lease.Err()) // which names the reason, such as a revocation
 	}
 	return cause
+}
+
+// checkOptions refuses the options with which Run would neither lead nor return. It finds them by
+// name, because older versions of client-go lack them.
+//
+// With Coordinated, the elector waits for the API server to assign the lock. With Recovery, the
+// elector continues after an outage has stopped the work. It then renews the key, but does not
+// start the work again.
+func checkOptions(config leaderelection.LeaderElectionConfig) error {
+	for _, name := range []string{"Coordinated", "Recovery"} {
+		option := reflect.ValueOf(config).FieldByName(name)
+		if option.IsValid() && !option.IsZero() {
+			return fmt.Errorf("kubelock: %w: the option %s is not supported: leave it unset", coordinator.ErrInvalid, name)
+		}
+	}
+	return nil
 }
 
 var (

@@ -2,6 +2,7 @@ package kubelock_test
 
 import (
 	"context"
+	"reflect"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -230,6 +231,30 @@ func TestRun_EndsWithWork(t *testing.T) {
 		require.ErrorIs(t, err, coordinator.ErrLeaseLost)
 		require.ErrorContains(t, err, "revoked")
 	})
+}
+
+// The options are newer than the client-go that go.mod requires, so only "make upgrade" tests them.
+func TestRun_RefusesUnsupportedOptions(t *testing.T) {
+	for _, name := range []string{"Coordinated", "Recovery"} {
+		t.Run(name, func(t *testing.T) {
+			config := runConfig(func(context.Context) {})
+			switch option := reflect.ValueOf(&config).Elem().FieldByName(name); option.Kind() {
+			case reflect.Bool:
+				option.SetBool(true)
+			case reflect.Pointer:
+				option.Set(reflect.New(option.Type().Elem()))
+			default:
+				t.Skip("this version of client-go lacks the option")
+			}
+			synctest.Test(t, func(t *testing.T) {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				err := newLock(t, locktest.New(t, 1).Node(1), 15*time.Second).Run(ctx, config)
+				require.ErrorIs(t, err, coordinator.ErrInvalid)
+				require.ErrorContains(t, err, name)
+			})
+		})
+	}
 }
 
 func TestRun_ReturnsRefusalAfterOutage(t *testing.T) {
