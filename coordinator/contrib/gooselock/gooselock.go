@@ -19,9 +19,8 @@ import (
 // A Locker is a [lock.Locker] for goose.WithLocker. It is safe for concurrent use, and providers
 // can share it.
 //
-// If the lease is lost during a migration, another process can start to migrate. The provider's
-// method then returns [coordinator.ErrLeaseLost], but only after the remaining migrations have
-// run. Use [CancelOnLoss] to stop them.
+// The provider's methods need a context from [CancelOnLoss], so that a migration stops if the lease
+// is lost. That includes Status and GetDBVersion, which lock too.
 type Locker struct {
 	c    *coordinator.Coordinator
 	key  string
@@ -48,9 +47,17 @@ func New(c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOpti
 // Lock blocks until it has locked the key or ctx is done. It fails like
 // [coordinator.Coordinator.Acquire], and does not use the database. The lease is renewed until
 // Unlock, even if ctx is done earlier.
+//
+// Lock returns [coordinator.ErrInvalid] unless ctx derives from [CancelOnLoss], with no
+// [context.WithoutCancel] in between.
 func (l *Locker) Lock(ctx context.Context, _ *sql.DB) error {
 	if ctx == nil || l.c == nil {
 		return fmt.Errorf("gooselock: %w: context or coordinator is nil", coordinator.ErrInvalid)
+	}
+	cancel := cancelFuncOf(ctx)
+	if cancel == nil {
+		return fmt.Errorf("gooselock: %w: the loss of the lock would not stop the migration: "+
+			"pass the provider a context from CancelOnLoss", coordinator.ErrInvalid)
 	}
 	select {
 	case l.inUse <- struct{}{}:
@@ -62,13 +69,11 @@ func (l *Locker) Lock(ctx context.Context, _ *sql.DB) error {
 		<-l.inUse
 		return err
 	}
-	if cancel, ok := ctx.Value(cancelKey{}).(context.CancelCauseFunc); ok {
-		context.AfterFunc(lease.Context(), func() {
-			if err := lease.Err(); errors.Is(err, coordinator.ErrLeaseLost) {
-				cancel(err)
-			}
-		})
-	}
+	context.AfterFunc(lease.Context(), func() {
+		if err := lease.Err(); errors.Is(err, coordinator.ErrLeaseLost) {
+			cancel(err)
+		}
+	})
 	l.lease.Store(lease)
 	return nil
 }
@@ -93,15 +98,3 @@ func (l *Locker) Unlock(ctx context.Context, _ *sql.DB) error {
 // Lease returns the current lease, so that a Go migration can fence its transaction. If the Locker
 // is not locked, the result is nil.
 func (l *Locker) Lease() *coordinator.Lease { return l.lease.Load() }
-
-type cancelKey struct{}
-
-// CancelOnLoss returns a copy of parent to pass to a provider's methods. It is canceled if a
-// Locker loses the lease that it acquired for such a call, with the lease's error as the cause.
-// goose then rolls back its current transaction and starts no further migration.
-//
-// Call the returned function to free the context's resources; it does not release the lease.
-func CancelOnLoss(parent context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(parent)
-	return context.WithValue(ctx, cancelKey{}, cancel), func() { cancel(nil) }
-}

@@ -41,12 +41,28 @@ func newProvider(t *testing.T, db *sql.DB, l lock.Locker, opts ...goose.Provider
 	return p
 }
 
+func cancelOnLoss(t *testing.T, parent context.Context) context.Context {
+	ctx, cancel := gooselock.CancelOnLoss(parent)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// suiteLocker adapts a Locker to goose's test suite, which creates its own contexts.
+type suiteLocker struct {
+	*gooselock.Locker
+	t *testing.T
+}
+
+func (l suiteLocker) Lock(ctx context.Context, db *sql.DB) error {
+	return l.Locker.Lock(cancelOnLoss(l.t, ctx), db)
+}
+
 func TestLocker_PassesGooseSuite(t *testing.T) {
 	cluster, db := locktest.New(t, 3), openDB(t)
 	created := 0
 	next := func(*testing.T) lock.Locker {
 		created++
-		return newLocker(cluster.Node(created%3 + 1))
+		return suiteLocker{newLocker(cluster.Node(created%3 + 1)), t}
 	}
 	locktesting.TestProviderLocking(t, func(t *testing.T) *goose.Provider { return newProvider(t, db, next(t)) })
 	locktesting.TestConcurrentLocking(t, db, next, time.Second)
@@ -58,46 +74,57 @@ func TestLocker_PassesGooseSuite(t *testing.T) {
 }
 
 func TestLocker_ReportsLossDuringMigration(t *testing.T) {
-	for name, cancelOnLoss := range map[string]bool{"plain context": false, "CancelOnLoss": true} {
-		t.Run(name, func(t *testing.T) {
-			ctx, node, version := t.Context(), locktest.New(t, 1).Node(1), int64(3)
-			if cancelOnLoss {
-				var cancel context.CancelFunc
-				ctx, cancel = gooselock.CancelOnLoss(ctx)
-				defer cancel()
-				version = 2
-			}
-			l := newLocker(node)
-			lose := goose.NewGoMigration(3, &goose.GoFunc{RunTx: func(ctx context.Context, _ *sql.Tx) error {
-				require.True(t, l.Lease().Held())
-				node.Clock().Advance(time.Hour)
-				if cancelOnLoss {
-					<-ctx.Done()
-					require.ErrorIs(t, context.Cause(ctx), coordinator.ErrLeaseLost)
-				}
-				return nil
-			}}, nil)
-			p := newProvider(t, openDB(t), l, goose.WithGoMigrations(lose))
+	ctx, node := cancelOnLoss(t, t.Context()), locktest.New(t, 1).Node(1)
+	l := newLocker(node)
+	lose := goose.NewGoMigration(3, &goose.GoFunc{RunTx: func(ctx context.Context, _ *sql.Tx) error {
+		require.True(t, l.Lease().Held())
+		node.Clock().Advance(time.Hour)
+		<-ctx.Done()
+		require.ErrorIs(t, context.Cause(ctx), coordinator.ErrLeaseLost)
+		return nil
+	}}, nil)
+	p := newProvider(t, openDB(t), l, goose.WithGoMigrations(lose))
 
-			// A normal release does not cancel ctx.
-			_, err := p.UpTo(ctx, 2)
-			require.NoError(t, err)
-			_, err = p.Up(ctx)
-			require.ErrorIs(t, err, coordinator.ErrLeaseLost)
-			got, err := p.GetDBVersion(t.Context())
-			require.NoError(t, err)
-			require.Equal(t, version, got)
-		})
+	// A normal release does not cancel ctx.
+	_, err := p.UpTo(ctx, 2)
+	require.NoError(t, err)
+	_, err = p.Up(ctx)
+	require.ErrorIs(t, err, coordinator.ErrLeaseLost)
+	version, err := p.GetDBVersion(cancelOnLoss(t, t.Context()))
+	require.NoError(t, err)
+	require.EqualValues(t, 2, version)
+}
+
+func TestLocker_RefusesContextThatLossWouldNotCancel(t *testing.T) {
+	withTimeout := func(parent context.Context) context.Context {
+		ctx, cancel := context.WithTimeout(parent, time.Minute)
+		t.Cleanup(cancel)
+		return ctx
 	}
+	p := newProvider(t, openDB(t), newLocker(locktest.New(t, 1).Node(1)))
+	detached := context.WithoutCancel(cancelOnLoss(t, t.Context()))
+	for name, ctx := range map[string]context.Context{
+		"plain":                     t.Context(),
+		"WithoutCancel":             detached,
+		"WithoutCancel and timeout": withTimeout(detached),
+	} {
+		_, err := p.Up(ctx)
+		require.ErrorIs(t, err, coordinator.ErrInvalid, name)
+		require.ErrorContains(t, err, "CancelOnLoss", name)
+	}
+	results, err := p.Up(withTimeout(cancelOnLoss(t, detached)))
+	require.NoError(t, err)
+	require.Len(t, results, len(migrations))
 }
 
 func TestLocker_LostLeaseBlocksLockUntilUnlock(t *testing.T) {
-	ctx, node := t.Context(), locktest.New(t, 1).Node(1)
+	ctx, node := cancelOnLoss(t, t.Context()), locktest.New(t, 1).Node(1)
 	l := newLocker(node)
 	require.ErrorIs(t, l.Unlock(ctx, nil), coordinator.ErrInvalid)
 	require.NoError(t, l.Lock(ctx, nil))
 	node.Clock().Advance(time.Hour)
 
+	ctx = cancelOnLoss(t, t.Context()) // the loss cancels the first
 	short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
 	defer cancel()
 	require.ErrorIs(t, l.Lock(short, nil), context.DeadlineExceeded)
@@ -111,7 +138,7 @@ func TestNew_CopiesKey(t *testing.T) {
 		var reused testutil.ReusedStrings
 		l := gooselock.New(locktest.New(t, 1).Node(1).Coordinator(), reused.New("migrations"))
 		reused.Overwrite()
-		require.NoError(t, l.Lock(t.Context(), nil))
+		require.NoError(t, l.Lock(cancelOnLoss(t, t.Context()), nil))
 		require.Equal(t, "migrations", l.Lease().Key())
 		require.NoError(t, l.Unlock(t.Context(), nil))
 	})
