@@ -275,8 +275,8 @@ func (c *serverConn) quotaTenant() fair.Tenant {
 }
 
 // maySeeOtherTenants reports whether an error may tell the peer who has filled a quota. A policy
-// hides the other services.
-func (c *serverConn) maySeeOtherTenants() bool { return c.policy.Load() == nil }
+// hides the other services, unless it lets the peer list every key with its holders.
+func (c *serverConn) maySeeOtherTenants() bool { return c.policy.Load().MayRead("") }
 
 // add registers a connection, or returns why it must be refused.
 func (s *Server) add(c *serverConn) error {

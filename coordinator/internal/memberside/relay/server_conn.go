@@ -527,7 +527,7 @@ func (s subscriber) Applied(index statemachine.Index, events []statemachine.Even
 		}
 	}
 	wrapped, size := wire.WrapEvents(events)
-	if s.c.policy.Load() != nil {
+	if !s.c.maySeeOtherTenants() {
 		hideLargest(wrapped)
 	}
 	s.c.respond(outgoing{Response: wire.Response{Group: s.group, Index: index, Events: wrapped}, size: size})
