@@ -12,8 +12,8 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// This file has the two snippets of the README. The first takes interfaces, so that
-// TestReadme_NeedsLockAndGuard can run it without its lock or its guard.
+// This file has the snippets of the README and of docs/concepts.md. The latter takes interfaces,
+// so that TestReadme_NeedsLockAndGuard can run it without its lock or its guard.
 
 type (
 	setFunc   = func(context.Context, *coordinator.LeaseSet) error
@@ -21,12 +21,12 @@ type (
 	mergeFunc = func(ctx context.Context, db *sql.DB, owners ...string) (file string, err error)
 )
 
-// locker is the part of a Coordinator that the README uses.
+// locker is the part of a Coordinator that the snippets use.
 type locker interface {
 	DoAll(context.Context, []string, setFunc, ...coordinator.AcquireOption) error
 }
 
-// fencer is the part of a sqlfence.Guard that the README uses.
+// fencer is the part of a sqlfence.Guard that the snippets use.
 type fencer interface {
 	Accept(context.Context, token.Lease) error
 	Do(context.Context, token.Lease, txFunc) error
@@ -48,6 +48,17 @@ func readmeMerge(ctx context.Context, c locker, guard fencer, db *sql.DB, mergeA
 			return err
 		})
 	}, coordinator.WithWaitTimeout(5*time.Second), coordinator.WithMaxHold(time.Hour))
+}
+
+func readmeReport(ctx context.Context, c *coordinator.Coordinator, guard fencer, render func(context.Context) string) error {
+	return c.Do(ctx, "report/42", func(ctx context.Context, lease *coordinator.Lease) error {
+		body := render(ctx) // ctx is canceled if the lock is lost
+		// The guard commits this transaction, unless it has seen a later holder's token.
+		return guard.Do(ctx, lease, func(ctx context.Context, tx *sql.Tx) error {
+			_, err := tx.ExecContext(ctx, `UPDATE report SET body = $1 WHERE id = 42`, body)
+			return err
+		})
+	})
 }
 
 func readmeSetup(ctx context.Context, db *sql.DB, use func(*coordinator.Coordinator, fencer)) {

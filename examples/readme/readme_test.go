@@ -19,17 +19,19 @@ import (
 func TestReadme_ContainsSnippets(t *testing.T) {
 	source, err := os.ReadFile("example_test.go")
 	require.NoError(t, err)
-	readme, err := os.ReadFile("../../README.md")
-	require.NoError(t, err)
 	unindented := strings.ReplaceAll(string(source), "\n\t", "\n")
-	snippets := regexp.MustCompile("(?s)```go(\n.*?)```").FindAllStringSubmatch(string(readme), -1)
-	require.Len(t, snippets, 2)
-	for _, snippet := range snippets {
-		require.Contains(t, unindented, snippet[1])
+	for file, count := range map[string]int{"README.md": 2, "docs/concepts.md": 1} {
+		page, err := os.ReadFile("../../" + file)
+		require.NoError(t, err)
+		snippets := regexp.MustCompile("(?s)```go(\n.*?)```").FindAllStringSubmatch(string(page), -1)
+		require.Len(t, snippets, count, file)
+		for _, snippet := range snippets {
+			require.Contains(t, unindented, snippet[1], file)
+		}
 	}
 }
 
-// albums is the README's program. The name of an album's file lists its photos, so the tests need
+// albums is the program of Concepts. The name of an album's file lists its photos, so the tests need
 // no storage for files.
 type albums struct {
 	t     *testing.T
@@ -56,7 +58,7 @@ func readAlbums(ctx context.Context, db *sql.DB, owners ...string) (file string,
 	return file, err
 }
 
-// merge runs the README's example, and calls meanwhile between its read and its write.
+// merge runs the example, and calls meanwhile between its read and its write.
 func (a albums) merge(c locker, meanwhile func()) error {
 	return readmeMerge(a.t.Context(), c, a.guard, a.db, func(ctx context.Context, db *sql.DB, owners ...string) (string, error) {
 		defer meanwhile()
@@ -123,6 +125,17 @@ func (h *pausedHolder) DoAll(ctx context.Context, keys []string, fn setFunc, opt
 		h.leases = leases
 		return fn(context.WithoutCancel(ctx), leases)
 	}, opts...)
+}
+
+func TestReadme_WritesReport(t *testing.T) {
+	withAlbums(t, func(a albums) {
+		_, err := a.db.Exec(`CREATE TABLE report AS SELECT 42 AS id, '' AS body`)
+		require.NoError(t, err)
+		require.NoError(t, readmeReport(t.Context(), a.c, a.guard, func(context.Context) string { return "done" }))
+		var body string
+		require.NoError(t, a.db.QueryRow(`SELECT body FROM report`).Scan(&body))
+		require.Equal(t, "done", body)
+	})
 }
 
 func TestReadme_MergesAlbums(t *testing.T) {
