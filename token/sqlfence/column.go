@@ -74,9 +74,23 @@ var mysqlFencedUpdate = regexp.MustCompile(`(?is)\bUPDATE\b.*\bSET\b.*=\s*LAST_I
 // session, so pass a transaction if a proxy multiplexes connections.
 //
 // On TiDB and Vitess, a stale token would look like a success, so UpdateMySQL returns
-// [ErrUnsupportedServer] without running the statement. The conditions and other errors are those
-// of [RequireRowsAffected].
+// [ErrUnsupportedServer] without running the statement. On a node of Galera or of multi-primary
+// Group Replication, it returns that error if the statement matches a row but changes none; see
+// [UpdateMySQLOneWriter]. It cannot detect that case if the driver's clientFoundRows is set.
+//
+// The conditions and other errors are those of [RequireRowsAffected].
 func UpdateMySQL(ctx context.Context, db Execer, query string, args ...any) error {
+	return updateMySQL(ctx, db, MySQL, query, args)
+}
+
+// UpdateMySQLOneWriter is like [UpdateMySQL], but accepts every write on a node of Galera or of
+// multi-primary Group Replication. Like the dialect [MySQLOneWriter], it states that the writes of
+// all processes go to one node.
+func UpdateMySQLOneWriter(ctx context.Context, db Execer, query string, args ...any) error {
+	return updateMySQL(ctx, db, MySQLOneWriter, query, args)
+}
+
+func updateMySQL(ctx context.Context, db Execer, d Dialect, query string, args []any) error {
 	if !mysqlFencedUpdate.MatchString(query) || strings.Count(strings.ToUpper(query), "LAST_INSERT_ID") != 1 {
 		return fmt.Errorf("%w: statement must call LAST_INSERT_ID once, as in UPDATE ... SET last_fence = LAST_INSERT_ID(?) WHERE",
 			token.ErrInvalid)
@@ -115,8 +129,35 @@ func UpdateMySQL(ctx context.Context, db Execer, query string, args ...any) erro
 	if err := db.QueryRowContext(ctx, `SELECT LAST_INSERT_ID() <> 0`).Scan(&matched); err != nil {
 		return fmt.Errorf("sqlfence: read LAST_INSERT_ID: %w", err)
 	}
-	if matched {
+	switch {
+	case !matched:
+		return err
+	case d == MySQLOneWriter:
 		return nil
 	}
-	return err
+	return checkUnchangedRow(ctx, db)
+}
+
+// checkUnchangedRow returns nil if an UPDATE that has matched a row, but changed none, counts as
+// applied. A cluster with several writable nodes detects conflicts only on rows that change:
+//
+//  1. A holder changes a value from 1 to 2 on one node.
+//  2. It sets the value back to 1 on another node, which has not applied the first write yet.
+//  3. That changes nothing, so the cluster sees no conflict, and the value ends as 2.
+//
+// A stale token can pass in the same way. A write that changes its row needs no check.
+func checkUnchangedRow(ctx context.Context, db Execer) error {
+	session, ok := db.(sqlQuerier)
+	if !ok {
+		return fmt.Errorf("%w: db is %T, want *sql.DB, *sql.Conn or *sql.Tx", token.ErrInvalid, db)
+	}
+	variables, err := readServerVariables(ctx, sqlConn{session})
+	if err != nil {
+		return err
+	}
+	if cluster := multiWriterCluster(variables); cluster != "" {
+		return fmt.Errorf("%w: the statement changed no row, so %s cannot order it with the writes on other nodes; "+
+			"send all writes to one node, and state that with sqlfence.UpdateMySQLOneWriter", ErrUnsupportedServer, cluster)
+	}
+	return nil
 }

@@ -75,13 +75,14 @@ func (t sqlTransaction) Commit(context.Context) error { return t.tx.Commit() }
 // If the rollback fails, the connection is lost and the database rolls back anyway.
 func (t sqlTransaction) Rollback(context.Context) { _ = t.tx.Rollback() }
 
-// sqlConn implements Conn for a *sql.DB, *sql.Conn or *sql.Tx.
-type sqlConn struct {
-	conn interface {
-		ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
-		QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
-	}
+// sqlQuerier is a *sql.DB, *sql.Conn or *sql.Tx.
+type sqlQuerier interface {
+	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 }
+
+// sqlConn implements Conn for database/sql.
+type sqlConn struct{ conn sqlQuerier }
 
 func (c sqlConn) Exec(ctx context.Context, statement string, args ...any) (int64, error) {
 	result, err := c.conn.ExecContext(ctx, statement, args...)

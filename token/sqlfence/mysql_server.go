@@ -23,17 +23,26 @@ import (
 const mysqlServerVariables = `SHOW VARIABLES WHERE Variable_name IN ('version', 'version_comment',
 'wsrep_on', 'wsrep_provider', 'group_replication_group_name', 'group_replication_single_primary_mode')`
 
-// checkServer remembers only a success, so a call works as soon as the server has been corrected.
-func (m *mysql) checkServer(ctx context.Context, c Conn) error {
-	if m.serverChecked.Load() {
-		return nil
-	}
+// readServerVariables returns the results of mysqlServerVariables by name.
+func readServerVariables(ctx context.Context, c Conn) (map[string]string, error) {
 	variables := make(map[string]string)
 	var name string
 	var value sql.NullString
 	err := c.Query(ctx, mysqlServerVariables, nil, []any{&name, &value}, func() { variables[name] = value.String })
 	if err != nil {
-		return fmt.Errorf("sqlfence: check the server: %w", err)
+		return nil, fmt.Errorf("sqlfence: check the server: %w", err)
+	}
+	return variables, nil
+}
+
+// checkServer remembers only a success, so a call works as soon as the server has been corrected.
+func (m *mysql) checkServer(ctx context.Context, c Conn) error {
+	if m.serverChecked.Load() {
+		return nil
+	}
+	variables, err := readServerVariables(ctx, c)
+	if err != nil {
+		return err
 	}
 	if err := checkMySQLVersion(variables["version"], variables["version_comment"]); err != nil {
 		return err

@@ -54,15 +54,18 @@ func (f fixture) requireOnlyOneWriter(t *testing.T) {
 	require.Equal(t, dbState{fence: 6, writes: 3}, f.dbState(t))
 }
 
+// pretendGalera rewrites the check of the server.
+func pretendGalera(query string) string {
+	if strings.HasPrefix(query, "SHOW VARIABLES") {
+		return `SELECT 'wsrep_on', 'ON'`
+	}
+	return query
+}
+
 func TestMySQL_ClusterNeedsOneWriter(t *testing.T) {
 	f, fc := openFaulty(t, mysqlDefault)
 	f.accept(t, "document", 5)
-	fc.rewrite = func(query string) string {
-		if strings.HasPrefix(query, "SHOW VARIABLES") {
-			return `SELECT 'wsrep_on', 'ON'`
-		}
-		return query
-	}
+	fc.rewrite = pretendGalera
 	f.db = pool(t, sql.OpenDB(fc))
 	f.requireOnlyOneWriter(t)
 }
@@ -79,6 +82,7 @@ func TestMySQL_RealClusterNeedsOneWriter(t *testing.T) {
 	f := newFixture(t, tgt, sqlfence.Config{})
 	f.accept(t, "document", 5)
 	f.requireOnlyOneWriter(t)
+	f.requireUpdateNeedsOneWriter(t)
 }
 
 func TestMySQL_ServerIsCheckedOnce(t *testing.T) {
@@ -103,4 +107,22 @@ func TestUpdateMySQL_RefusesTiDBAndVitess(t *testing.T) {
 		require.ErrorIs(t, sqlfence.UpdateMySQL(t.Context(), db, mysqlSetWriter, 5, 5), sqlfence.ErrUnsupportedServer)
 	}
 	require.Zero(t, f.queryInt(t, `SELECT writer FROM document`))
+}
+
+func TestUpdateMySQL_UnchangedRowNeedsOneWriter(t *testing.T) {
+	f, fc := openFaulty(t, mysqlDefault)
+	fc.rewrite = pretendGalera
+	f.db = pool(t, sql.OpenDB(fc))
+	f.requireUpdateNeedsOneWriter(t)
+}
+
+// requireUpdateNeedsOneWriter checks the fence column on a cluster's node.
+func (f fixture) requireUpdateNeedsOneWriter(t *testing.T) {
+	ctx := t.Context()
+	require.NoError(t, sqlfence.UpdateMySQL(ctx, f.db, mysqlSetWriter, 7, 7))
+	err := sqlfence.UpdateMySQL(ctx, f.db, mysqlSetWriter, 7, 7)
+	require.ErrorIs(t, err, sqlfence.ErrUnsupportedServer)
+	require.ErrorContains(t, err, "UpdateMySQLOneWriter")
+	require.NoError(t, sqlfence.UpdateMySQLOneWriter(ctx, f.db, mysqlSetWriter, 7, 7))
+	require.ErrorIs(t, sqlfence.UpdateMySQLOneWriter(ctx, f.db, mysqlSetWriter, 6, 6), sqlfence.ErrNotWritten)
 }
