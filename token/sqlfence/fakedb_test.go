@@ -155,6 +155,7 @@ func (c fakeConn) run(statement string, args []driver.NamedValue) (result rows, 
 			if found, ok := s.fences[arg(1).(string)]; ok {
 				result.values = []driver.Value{found, int64(0), int64(0)}
 			}
+		case postgresQueries.findColumn: // finds none
 		case userWrites:
 			s.data = append(s.data, arg(0).(string))
 			result.changed = 1

@@ -36,9 +36,9 @@ func Schema(d Dialect) string {
 // column. In the second case, the error has the statements for a role that may run them. It
 // returns [ErrUnsupportedServer] if the fence does not hold on the server.
 //
-// Migrate waits for concurrent migrations until ctx is done. To add a column, it also waits for the
-// open transactions that have an idempotency key. Meanwhile, it delays new ones for up to a second
-// at a time.
+// Migrate waits for concurrent migrations until ctx is done. To add a column, it also waits up to
+// two minutes for the open transactions that have an idempotency key. Meanwhile, it delays new ones
+// for up to a second at a time.
 func Migrate(ctx context.Context, db *sql.DB, d Dialect) error {
 	g, err := New(db, d, Config{})
 	if err != nil {

@@ -12,10 +12,21 @@ import (
 // addedColumns are the columns of palisade_operation that version 1 of the schema may lack.
 var addedColumns = []string{"lock_digest", "fingerprint"}
 
-// alterInterval is the pause between two attempts to add a column.
-const alterInterval = 2 * time.Second
+const (
+	// alterInterval is the pause between two attempts to add a column.
+	alterInterval = 2 * time.Second
+	// alterTimeout is the time after which addColumn makes no more attempts. It outlasts the
+	// transaction of a paused holder, which normally ends within twice DefaultIdleTimeout.
+	alterTimeout = 2 * time.Minute
+)
 
-// addColumn adds a column to palisade_operation, unless it exists. It tries until ctx is done.
+// These are the remedies for missingColumnsError.
+const (
+	migrateRemedy = "call sqlfence.Migrate with a role that may alter the table"
+	lockedRemedy  = "transactions with an idempotency key keep the table locked, so call sqlfence.Migrate while no long one is open"
+)
+
+// addColumn adds a column to palisade_operation, unless it exists.
 //
 // Each attempt waits only briefly for the table's lock. Without that limit:
 //
@@ -23,10 +34,14 @@ const alterInterval = 2 * time.Second
 //  2. ALTER TABLE waits for that transaction.
 //  3. The database queues every later statement on the table behind ALTER TABLE. No process can
 //     write with an idempotency key, under any lock key, until the paused transaction ends.
+//
+// If long transactions keep overlapping, no attempt gets the lock. addColumn then gives up after
+// alterTimeout, or a startup without a deadline would hang and never name the cause.
 func (g *Guard[Tx]) addColumn(ctx context.Context, db *sql.DB, column string) error {
 	if exists, err := g.hasColumn(ctx, column); err != nil || exists {
 		return err
 	}
+	start := time.Now()
 	for {
 		err := g.database.alterTable(ctx, db, g.queries.addColumn(column))
 		if err == nil {
@@ -37,13 +52,15 @@ func (g *Guard[Tx]) addColumn(ctx context.Context, db *sql.DB, column string) er
 		if exists, _ := g.hasColumn(ctx, column); exists {
 			return nil
 		}
+		if ctx.Err() != nil || time.Since(start) >= alterTimeout {
+			return g.queries.missingColumnsError(err, lockedRemedy)
+		}
 		if !isConflict(g.database, err) {
-			return g.queries.missingColumnsError(withBlockedHint(err))
+			return g.queries.missingColumnsError(err, migrateRemedy)
 		}
 		select {
 		case <-time.After(alterInterval):
-		case <-ctx.Done():
-			return g.queries.missingColumnsError(withBlockedHint(err))
+		case <-ctx.Done(): // the next attempt fails at once
 		}
 	}
 }
@@ -70,12 +87,12 @@ func namesAddedColumn(err error) bool {
 	return slices.ContainsFunc(addedColumns, func(column string) bool { return strings.Contains(err.Error(), column) })
 }
 
-// missingColumnsError returns ErrSchema, with its cause and the statements that add the columns.
-func (q *queries) missingColumnsError(cause error) error {
+// missingColumnsError returns ErrSchema, with its cause, a remedy and the statements that add the
+// columns.
+func (q *queries) missingColumnsError(cause error, remedy string) error {
 	var script strings.Builder
 	for _, column := range addedColumns {
 		fmt.Fprintf(&script, " %s;", q.addColumn(column))
 	}
-	return fmt.Errorf("%w: palisade_operation lacks a column: %w; "+
-		"call sqlfence.Migrate with a role that may alter the table, or run:%s", ErrSchema, cause, script.String())
+	return fmt.Errorf("%w: palisade_operation lacks a column: %w; %s, or run:%s", ErrSchema, cause, remedy, script.String())
 }

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -39,4 +41,27 @@ func TestSchema_Statements(t *testing.T) {
 			require.Equal(t, 1, strings.Count(statement, "CREATE ")+strings.Count(statement, "INSERT "), statement)
 		}
 	}
+}
+
+// Transactions with an idempotency key overlap for ever, and the context has no deadline.
+func TestAddColumn_GivesUpOnLockedTable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, db := newFakeDB(t)
+		start := time.Now()
+		f.before = func(statement string) error {
+			require.Less(t, time.Since(start), 5*time.Minute, "the startup hangs")
+			if strings.Contains(statement, "ALTER TABLE") {
+				return stateError(postgresLockNotAvailable)
+			}
+			return nil
+		}
+		g, err := New(db, PostgreSQL, Config{})
+		require.NoError(t, err)
+
+		err = g.addColumn(t.Context(), db, "fingerprint")
+		require.ErrorIs(t, err, ErrSchema)
+		require.ErrorContains(t, err, "transactions with an idempotency key")
+		require.ErrorContains(t, err, "ADD COLUMN fingerprint")
+		require.Greater(t, time.Since(start), 2*DefaultIdleTimeout, "a paused holder can last that long")
+	})
 }

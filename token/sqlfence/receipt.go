@@ -153,7 +153,7 @@ func (g *Guard[Tx]) queryReceipt(ctx context.Context, c Conn, query string, w ke
 	args := []any{w.Resource, string(w.IdempotencyKey)}
 	_, err := queryRow(ctx, c, query, args, &found, &column, &value, &stored.lockDigest, &stored.fingerprint)
 	if err != nil && namesAddedColumn(err) {
-		return token.Receipt{}, false, g.queries.missingColumnsError(err)
+		return token.Receipt{}, false, g.queries.missingColumnsError(err, migrateRemedy)
 	}
 	if err != nil {
 		return token.Receipt{}, false, fmt.Errorf("sqlfence: read receipt: %w", wrapLockTimeout(err))
