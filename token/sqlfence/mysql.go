@@ -1,6 +1,7 @@
 package sqlfence
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
@@ -51,17 +52,21 @@ var mysqlQueries = func() *queries {
 	q.schema = mysqlSchema
 	q.exists = `SELECT count(*) > 0 FROM information_schema.tables
 WHERE table_schema = database() AND table_name = 'palisade_schema'`
-	q.findColumn = `SELECT 1 FROM information_schema.columns
-WHERE table_schema = database() AND table_name = 'palisade_operation' AND column_name = ?`
+	// A user without privileges on the table sees none of its columns, and needs none.
+	q.findColumn = `SELECT count(*) FROM information_schema.columns
+WHERE table_schema = database() AND table_name = 'palisade_operation'
+HAVING count(*) = 0 OR sum(column_name = ?) > 0`
 	q.hashType = `VARBINARY(32)`
 	q.createReceipt = `INSERT INTO palisade_operation (resource, operation, at) VALUES (?, ?, ` + s.now + `)
 ON DUPLICATE KEY UPDATE token = token`
 	q.lockReceipt = q.loadReceipt + ` FOR UPDATE`
 	q.saveReceipt = `UPDATE palisade_operation SET token = ?, value = ?, lock_digest = ?, fingerprint = ?, at = ` + s.now + `
 WHERE resource = ? AND operation = ?`
-	q.receiptKeyArgs = func(k receiptKey) []any { return []any{k.resource, k.resource, k.operation} }
-	// DELETE has no SKIP LOCKED. The hints keep the join from scanning rows that are locked.
-	q.deleteReceipts = `DELETE receipt FROM (` + s.lockOldReceipts(`resource, operation`) + `) AS locked
+	q.receiptKeyArgs = mysqlReceiptKeyArgs
+	// DELETE has no SKIP LOCKED. The hints keep the join from scanning rows that are locked. Only
+	// MariaDB runs the comment. With sql_safe_updates, it would refuse a join with a subquery.
+	q.deleteReceipts = `/*M! SET STATEMENT sql_safe_updates = 0 FOR */
+DELETE receipt FROM (` + s.lockOldReceipts(`resource, operation`) + `) AS locked
 STRAIGHT_JOIN palisade_operation AS receipt FORCE INDEX (PRIMARY)
 ON receipt.resource = locked.resource AND receipt.operation = locked.operation`
 	q.lockRegistration = `SELECT 1 FROM palisade_registration WHERE resource = ? AND token = ? LOCK IN SHARE MODE`
@@ -70,6 +75,14 @@ ON receipt.resource = locked.resource AND receipt.operation = locked.operation`
 	q.deletedFences = 1
 	return q
 }()
+
+// mysqlReceiptKeyArgs passes no empty string, which MariaDB can take for NULL; see receiptColumns.
+// A zero byte also sorts before every name.
+func mysqlReceiptKeyArgs(k receiptKey) []any {
+	const lowest = "\x00"
+	resource := cmp.Or(k.resource, lowest)
+	return []any{resource, resource, cmp.Or(k.operation, lowest)}
+}
 
 // Error numbers.
 const (
@@ -89,8 +102,9 @@ func (m *mysql) raise(ctx context.Context, tx Conn, w token.Write) (fence, error
 		return fence{}, err
 	}
 	hasRow := revision != 0 // only mysqlCreate writes zero
-	// Fence has no Guard to remember the check of the server, so it checks once for each lease. It
-	// does so before the first share lock, which TiDB may reject with an error of its own.
+	// Fence has no Guard to remember the check of the server, so it checks once for each lease. That
+	// suffices, because every takeover raises the fence. The check precedes the first share lock,
+	// which TiDB may reject with an error of its own.
 	if !hasRow || isNewLease(w, column) {
 		if err := m.checkServer(ctx, tx); err != nil {
 			return fence{}, err

@@ -11,7 +11,7 @@ type queries struct {
 	schema         string
 	exists         string // checks for the palisade_schema table
 	lockMigrations string // optional
-	findColumn     string // returns a row if palisade_operation has the column with the given name
+	findColumn     string // returns no row if palisade_operation lacks the column with the given name
 	hashType       string // the type of a column that holds a SHA-256 hash
 
 	loadFence  string
@@ -90,8 +90,10 @@ func (s syntax) bind(statement string) string {
 
 var inBatch = `resource IN (?` + strings.Repeat(`, ?`, pruneBatchFences-1) + `)`
 
-// receiptColumns are the columns that queryReceipt scans.
-const receiptColumns = `value IS NOT NULL, token, value, lock_digest, fingerprint`
+// receiptColumns are the columns that queryReceipt scans. The first says whether the write has
+// completed. It tests the token too, because MariaDB stores an empty value as NULL in the mode
+// EMPTY_STRING_IS_NULL.
+const receiptColumns = `(token IS NOT NULL OR value IS NOT NULL), token, value, lock_digest, fingerprint`
 
 // newQueries returns the statements that most dialects share. Each dialect sets the others.
 func newQueries(s syntax) *queries {

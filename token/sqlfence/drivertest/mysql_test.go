@@ -38,6 +38,27 @@ func TestMySQL_NamesAndValuesAreBinary(t *testing.T) {
 	}
 }
 
+func TestMySQL_ReceiptsWorkInAnySession(t *testing.T) {
+	for name, value := range map[string]string{
+		"sql_safe_updates": "1",
+		// Only MariaDB has this mode, and runs a comment that begins with M.
+		"sql_mode": "concat('ANSI' /*M! , ',EMPTY_STRING_IS_NULL' */)",
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := mysqlFixture(t, setVariable(name, value))
+			for _, replayed := range []bool{false, true} {
+				receipt, err := f.guard.DoWithReceipt(t.Context(), keyedSet(5, "document"), nothing)
+				require.NoError(t, err)
+				require.Equal(t, token.Receipt{Token: 5, Replayed: replayed}, receipt)
+			}
+			for _, prefix := range []string{"document", ""} {
+				f.exec(t, `REPLACE INTO palisade_operation (resource, operation, token, at) VALUES ('document', 'old', 5, `+f.twoHoursAgo()+`)`)
+				require.Equal(t, 1, f.pruneReceipts(t, prefix), "prefix %q", prefix)
+			}
+		})
+	}
+}
+
 // The snapshot has the first version of a fence that is then pruned and created again.
 func TestMySQL_RecreatedFenceConflictsWithSnapshot(t *testing.T) {
 	f := mysqlFixture(t, nil)

@@ -134,7 +134,11 @@ func TestPruneReceipts_SkipsLockedRows(t *testing.T) {
 func TestPruneReceipts_KeepsReceiptStoredMeanwhile(t *testing.T) {
 	onEachServer(t, func(t *testing.T, f fixture, fc *faultyConnector) {
 		f.insertPrunable(t, "document", 1)
-		pruner := f.before(t, fc, "DELETE", func(func(string)) {
+		deletion := "DELETE"
+		if f.dialect == sqlfence.MySQL {
+			deletion = "/*M! SET STATEMENT"
+		}
+		pruner := f.before(t, fc, deletion, func(func(string)) {
 			assert.Equal(t, 1, f.pruneReceipts(t, ""))
 			_, err := f.guard.DoWithReceipt(t.Context(), token.WithIdempotencyKey(document(5), "0"), nothing)
 			assert.NoError(t, err)

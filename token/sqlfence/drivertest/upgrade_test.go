@@ -2,6 +2,7 @@ package drivertest
 
 import (
 	"context"
+	"crypto/rand"
 	"database/sql"
 	"fmt"
 	"os"
@@ -9,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/token"
@@ -94,6 +96,26 @@ func TestMigrate_LimitedRoleGetsStatements(t *testing.T) {
 
 	f.runStatementsOf(t, sqlfence.Migrate(t.Context(), limited.db, f.dialect))
 	require.NoError(t, sqlfence.Migrate(t.Context(), limited.db, f.dialect))
+}
+
+// A service that only calls Fence has no use for palisade_operation.
+func TestMigrate_MySQLUserNeedsNoRightToReceipts(t *testing.T) {
+	f := mysqlFixture(t, nil)
+	config, err := mysql.ParseDSN(serverDSN(t, "PALISADE_MYSQL"))
+	require.NoError(t, err)
+	config.DBName = f.queryString(t, `SELECT database()`)
+	config.User = "user_" + rand.Text()
+	config.Passwd = rand.Text()
+	host := f.queryString(t, `SELECT substring_index(user(), '@', -1)`)
+	account := fmt.Sprintf("'%s'@'%s'", config.User, host)
+	f.exec(t, `CREATE USER `+account+` IDENTIFIED BY '`+config.Passwd+`'`)
+	defer f.exec(t, `DROP USER `+account)
+	f.exec(t, `GRANT SELECT ON palisade_schema TO `+account)
+	f.exec(t, `GRANT SELECT ON palisade_floor TO `+account)
+
+	connector, err := mysql.NewConnector(config)
+	require.NoError(t, err)
+	require.NoError(t, sqlfence.Migrate(t.Context(), pool(t, sql.OpenDB(connector)), f.dialect))
 }
 
 func TestMigrate_QueuesNoWriterBehindPausedHolder(t *testing.T) {
