@@ -102,9 +102,9 @@ func (m *mysql) raise(ctx context.Context, tx Conn, w token.Write) (fence, error
 		return fence{}, err
 	}
 	hasRow := revision != 0 // only mysqlCreate writes zero
-	// Fence has no Guard to remember the check of the server, so it checks once for each lease. That
-	// suffices, because every takeover raises the fence. The check precedes the first share lock,
-	// which TiDB may reject with an error of its own.
+	// Fence has no Guard to remember the check of the server, so it checks once for each lease.
+	// That suffices, because every takeover raises the fence. The check precedes the first share
+	// lock, which TiDB may reject with an error of its own.
 	if !hasRow || isNewLease(w, column) {
 		if err := m.checkServer(ctx, tx); err != nil {
 			return fence{}, err
