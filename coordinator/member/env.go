@@ -99,10 +99,11 @@ func readDir(env *setting.Env) string {
 	switch {
 	case syntax != "":
 		// For example, docker run --env-file keeps comments and quotes. Open would create a
-		// directory with that name outside the volume, and the data would be lost with the container.
+		// directory with that name outside the volume, and the data would be lost with the
+		// container.
 		advice := "set it to a plain path"
 		if err == nil {
-			// The member has run there. With only a corrected path, it would start without its data.
+			// With only a corrected path, the member would start without the data in there.
 			advice = "a directory of that name exists, so move it to the intended path first, and then " + advice
 		}
 		env.Addf("%v is %.256q, with %s that no shell has handled: %s", setting.Dir, dir, syntax, advice)
