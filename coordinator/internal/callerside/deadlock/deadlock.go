@@ -56,10 +56,14 @@ const VictimInterval = 50 * time.Millisecond
 const maxRequests = 8192
 
 // maxRead is the maximum number of requests in one call of Read.
-const maxRead = 4096
+//
+// A group returns at most 8,192 items for one tenant, and omits the rest. Each step of a cycle takes
+// three: a holder, a waiter, and the lease that the waiter holds. A larger read could thus lack a
+// step in every round, and the cycle would never be found.
+const maxRead = 2048
 
 // Read returns the result of statemachine.Machine.WaitQueues from a linearizable read. It is
-// called with at most 4,096 requests. The group comes from another process, so it may not exist.
+// called with at most 2,048 requests. The group comes from another process, so it may not exist.
 // Read must fail if the group does not answer soon.
 type Read func(statemachine.GroupID, []statemachine.OwnedLease) ([]statemachine.WaitQueue, error)
 

@@ -386,10 +386,10 @@ func TestDetect_ManyWaiters(t *testing.T) {
 		steps, maxReads           int
 	}{
 		{"plain", "P a; Q b", "W# a", "P b; Q a", 2, 4},
-		{"truncated", "P a; Q b; P b; Q a", "W# c#; W# cc#; W# a", "R a", 2, 6},
-		{"nested ahead", "P a; Q b", "W# c#; W# a", "P b; Q a", 2, 6},
-		{"multi-key ahead", "P a; Q b", "W# a a#", "P b; Q a", 2, 6},
-		{"multi-key without a deadlock", "P a:1; R a:2", "W# a:1 a#:1", "P a:1", 0, 2},
+		{"truncated", "P a; Q b; P b; Q a", "W# c#; W# cc#; W# a", "R a", 2, 8},
+		{"nested ahead", "P a; Q b", "W# c#; W# a", "P b; Q a", 2, 8},
+		{"multi-key ahead", "P a; Q b", "W# a a#", "P b; Q a", 2, 8},
+		{"multi-key without a deadlock", "P a:1; R a:2", "W# a:1 a#:1", "P a:1", 0, 3},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			start := testutil.CPUTime()
@@ -405,4 +405,18 @@ func TestDetect_ManyWaiters(t *testing.T) {
 			require.LessOrEqual(t, c.reads, tt.maxReads)
 		})
 	}
+}
+
+// One read of all the leases would exceed the limit on a group's result.
+func TestDetect_LongCycleInOneGroup(t *testing.T) {
+	const callers = 4000
+	c := newCluster(t)
+	for i := range callers {
+		c.run(fmt.Sprintf("W%d a%d", i, i))
+	}
+	for i := range callers {
+		c.run(fmt.Sprintf("W%d a%d", i, (i+1)%callers))
+	}
+	cycles, _ := Detect(clients[0].owner, c.nestedRequests(), c.read)
+	require.Equal(t, 1, len(cycles))
 }
