@@ -43,12 +43,7 @@ func (c *claim) ended() bool { return c.ctx.Err() != nil }
 func (r *runner) start(ctx context.Context, p int, lease *coordinator.Lease, ended chan<- struct{}) *claim {
 	c := &claim{partition: p}
 	c.ctx, c.stop = context.WithCancelCause(ctx)
-	context.AfterFunc(c.ctx, func() {
-		select {
-		case ended <- struct{}{}:
-		default:
-		}
-	})
+	context.AfterFunc(c.ctx, func() { wait.Notify(ended) })
 	r.process.Partitions().Moves.Add(1)
 	r.workers.Go(func() { r.keep(c, lease) })
 	return c

@@ -66,9 +66,10 @@ type Set struct {
 // [coordinator.ErrInvalid].
 //
 // The options apply to every lease of Run. For example, [coordinator.WithTTL] determines how soon a
-// crashed process's partitions move. Run's value overrides WithMetadata. WithShared,
-// WithSharedKeys, WithPermits and WithRequestID would allow two owners, so Run rejects them with
-// ErrInvalid.
+// crashed process's partitions move. A minimum hold or lock-delay leaves a partition without an
+// owner while it lasts, and a max hold restarts all of the process's work each time it ends. Run's
+// value overrides WithMetadata. WithShared, WithSharedKeys, WithPermits and WithRequestID would
+// allow two owners, so Run rejects them with ErrInvalid.
 func New(c *coordinator.Coordinator, name string, count int, opts ...coordinator.AcquireOption) *Set {
 	return &Set{c: c, name: strings.Clone(name), count: count, opts: slices.Clone(opts)}
 }

@@ -55,7 +55,11 @@ var errMoved = errors.New("partition: moving to another process")
 //     all have returned, it returns the context's error or [coordinator.ErrClosed]. Shutdown waits
 //     for them too.
 //
-// Run waits through outages. It stops all work and returns an error that wraps one of these:
+// The last releases may still be on their way when Run returns. Call Close or Shutdown before the
+// process exits, or its partitions may stay locked for one TTL.
+//
+// Run waits through outages. It can take partitions only while every group has a quorum, and
+// otherwise logs an error. It stops all work and returns an error that wraps one of these:
 //   - [coordinator.ErrInvalid]: an argument of New or Run is invalid.
 //   - [ErrCountMismatch]: a process that was there earlier has another count.
 //   - [coordinator.ErrPermissionDenied]: the client's policy does not allow the keys or an option.
@@ -230,6 +234,9 @@ func (r *runner) balance(ctx context.Context, shares <-chan int) error {
 			}
 			if err := r.permanent(err); err != nil {
 				return err
+			}
+			if errors.Is(err, coordinator.ErrUnavailable) {
+				r.logError("cannot take partitions; they may have no owner", "key", r.rosterKey(), "cause", err)
 			}
 			poll = time.After(backoff.Next())
 		}

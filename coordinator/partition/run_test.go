@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/election"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
@@ -159,6 +160,28 @@ func TestRun_ResumesAfterOutage(t *testing.T) {
 		f.cluster.Node(1).Restart()
 		f.settle(2 * afterExpiry)
 	})
+}
+
+// The process keeps its roster lease, so nothing else reports that partitions have no owner.
+func TestRun_OtherGroupIsDown(t *testing.T) {
+	twoGroups := locktest.WithConfig(func(_ int, cfg *member.Config) {
+		cfg.Groups = 2
+		cfg.Replicas = 3
+	})
+	run(t, 6, 8, func(f *fixture) {
+		f.join(1)
+		f.settle(soon)
+		otherGroup := 3 - f.cluster.Group("orders/roster")
+		for _, id := range admin.DescribeLocal(f.cluster.Node(1).Coordinator()).Groups[otherGroup-1].Voters {
+			f.cluster.Isolate(int(id))
+		}
+		time.Sleep(2 * afterExpiry)
+		require.NotEmpty(f, f.ownedBy(f.processes...))
+		require.Regexp(f, "level=ERROR.*cannot take partitions.*unavailable", f.logs.String())
+
+		f.cluster.Heal()
+		f.settle(afterExpiry)
+	}, twoGroups)
 }
 
 func TestRun_RestartsWork(t *testing.T) {
