@@ -791,6 +791,12 @@ func BenchmarkPage(b *testing.B) {
 				s.dashboard.ServeHTTP(httptest.NewRecorder(), request)
 			}
 		})
+		b.Run(fmt.Sprintf("%d leases, search", leases), func(b *testing.B) {
+			b.ReportAllocs()
+			for range b.N {
+				s.dashboard.ServeHTTP(httptest.NewRecorder(), testutil.LocalRequest("/find?q=missing"))
+			}
+		})
 		b.Run(fmt.Sprintf("%d leases, uncached", leases), func(b *testing.B) {
 			b.ReportAllocs()
 			for range b.N {
