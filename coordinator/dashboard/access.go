@@ -14,7 +14,7 @@ var (
 	errDenied   = errors.New("forbidden")
 	errNotLocal = errors.New("forbidden: the dashboard shows lock keys, so by default it serves only local callers. " +
 		"Open it at localhost without a proxy, for example with kubectl port-forward. " +
-		"To admit other callers, set Authorize in dashboard.Options, which is the field Dashboard of observe.Options.")
+		"To admit other callers, set Authorize in dashboard.Options, which is the field Dashboard of observe.Options")
 )
 
 // authorize returns an error if r may not see the dashboard. The error can be shown to the caller.
@@ -55,7 +55,7 @@ func isLocalhost(address string) bool {
 	return ip.Unmap() == netip.AddrFrom4([4]byte{127, 0, 0, 1}) || ip == netip.IPv6Loopback()
 }
 
-// forwardingHeaders lists the headers that proxies add, apart from those with the prefix X-Forwarded-.
+// forwardingHeaders lists the headers that proxies add, apart from X-Forwarded-*.
 var forwardingHeaders = []string{"Forwarded", "Via", "X-Real-Ip", "True-Client-Ip", "Cf-Connecting-Ip"}
 
 // isForwardingHeader takes a name in the canonical form of [http.CanonicalHeaderKey].

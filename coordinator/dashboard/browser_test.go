@@ -60,8 +60,8 @@ func browse(t *testing.T, flags ...string) (stdout, console string) {
 const reportScript = `const report = (text) => { document.body.dataset.report = text; };`
 
 // serveWithScript serves a dashboard and injects script into its pages. It adds policy to the
-// Content-Security-Policy. Each request for a page goes to onLoad first, with its number from 1, and
-// reaches the dashboard only if onLoad returns true.
+// Content-Security-Policy. Each request for a page goes to onLoad first, with its number from 1,
+// and reaches the dashboard only if onLoad returns true.
 func serveWithScript(t *testing.T, d *Dashboard, policy, script string, onLoad func(load int64) bool) (address string, loads *atomic.Int64) {
 	loads = new(atomic.Int64)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -128,7 +128,7 @@ func TestBrowser_PreservesSelection(t *testing.T) {
 	require.Equal(t, 1, strings.Count(dom, "data-held="))
 }
 
-// reportedText loads a page for a duration of virtual time, and returns what its script has reported.
+// reportedText loads a page for a duration of virtual time, and returns its script's report.
 func reportedText(t *testing.T, address string, duration time.Duration, flags ...string) string {
 	t.Helper()
 	budget := fmt.Sprintf("--virtual-time-budget=%d", duration.Milliseconds())
@@ -138,7 +138,7 @@ func reportedText(t *testing.T, address string, duration time.Duration, flags ..
 	return html.UnescapeString(reports[0])
 }
 
-// reportTextAt returns a script that reports the visible text of the page at the given time after its load.
+// reportTextAt returns a script that reports the page's visible text at a time after its load.
 func reportTextAt(at time.Duration) string {
 	return fmt.Sprintf(`setTimeout(() => report(document.body.innerText), %d);`, at.Milliseconds())
 }
@@ -285,7 +285,7 @@ func TestBrowser_ShowsEndOfLongKey(t *testing.T) {
 	const key = "tenant/123e4567-e89b-12d3-a456-426614174000/invoice-01234"
 	s := newSite(t, 1, Options{}, realTime)
 	s.hold(1, nil, key)
-	// The script reports the characters that are not clipped, the tooltip, and what a copy would get.
+	// The script reports the visible characters, the tooltip, and what a copy would get.
 	address, _ := serveWithScript(t, s.dashboard, "", `
 		const link = document.querySelector("#leases .key");
 		const texts = document.createTreeWalker(link, NodeFilter.SHOW_TEXT);

@@ -114,8 +114,8 @@ func quoteIfNeeded(s string) string {
 	return s
 }
 
-// keyParts is a key as a table shows it. If the key does not fit, style.css cuts the end of Head and
-// the start of Tail, so both ends of the key stay visible.
+// keyParts is a key as a table shows it. If the key does not fit, style.css cuts the end of Head
+// and the start of Tail, so both ends of the key stay visible.
 type keyParts struct {
 	Head string
 	Tail string // empty if the key always fits

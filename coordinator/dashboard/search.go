@@ -50,7 +50,7 @@ func (d *Dashboard) search(ctx context.Context, prefix, text string) (searchResu
 // findKeys fills in the result for its Prefix and Text.
 //
 // The keys that start with the text come first. They can be listed directly, so a whole key is
-// found among any number of keys. Finding the text elsewhere in a key takes a scan, which is bounded.
+// found among any number of keys. Finding the text elsewhere in a key takes a bounded scan.
 func (d *Dashboard) findKeys(result *searchResult, list func(prefix string) keySeq) error {
 	now := time.Now()
 	var found []string

@@ -621,8 +621,8 @@ func queuePages(waiters int) int {
 	return min(max(1, (waiters+waitersShown-1)/waitersShown), maxQueuePages)
 }
 
-// readTimeout limits a search, and each read of a key. live.js waits two seconds between updates, and
-// hides the health lines after five. A longer timeout would hide them during an outage.
+// readTimeout limits a search, and each read of a key. live.js waits two seconds between updates,
+// and hides the health lines after five. A longer timeout would hide them during an outage.
 const readTimeout = 2 * time.Second
 
 // inspect builds a key's page. If a linearizable read is requested and fails, the

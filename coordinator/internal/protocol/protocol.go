@@ -125,7 +125,7 @@ type Host interface {
 	// Status returns the state of the group's replica.
 	Status(statemachine.GroupID) GroupStatus
 
-	// HotKeys returns the group's busiest and most requested keys, weighted by their number of requests.
+	// HotKeys returns the group's busiest and most requested keys. Each request weighs one.
 	HotKeys(statemachine.GroupID) []HotKey
 
 	// ApplyingSince reports whether the replica is applying entries, and when it
