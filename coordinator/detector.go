@@ -136,8 +136,8 @@ func (d *detector) round(ctx context.Context, omitted []statemachine.GroupID) ti
 //
 // Suppose that one call holds a lease in a group without a quorum, and that two others are in a
 // deadlock in a healthy group. The round waits for the first group for several seconds, although
-// the deadlock has nothing to do with it. But it cannot give up early, because the group may only be
-// slow, and have a part of a cycle. So for as long as a read is slow, further rounds run without
+// the deadlock has nothing to do with it. But it cannot give up early, because the group may only
+// be slow, and have a part of a cycle. So for as long as a read is slow, further rounds run without
 // its group.
 func (d *detector) readQueues(ctx context.Context, omitted []statemachine.GroupID, id statemachine.GroupID, leases []statemachine.OwnedLease) ([]statemachine.WaitQueue, error) {
 	// id comes from the leases that another process claims to hold. A faulty client can

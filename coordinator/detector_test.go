@@ -57,8 +57,8 @@ func (l *nestedLoad) nest(outer *coordinator.Lease, key string, opts ...coordina
 	})
 }
 
-// pool makes n workers hold a semaphore's permits and wait for a busy key, while n more hold keys of
-// their own and wait for a permit.
+// pool makes n workers hold a semaphore's permits and wait for a busy key, while n more hold keys
+// of their own and wait for a permit.
 func (l *nestedLoad) pool(n int) {
 	permit := coordinator.WithPermits(1, n)
 	l.acquire("busy")
@@ -153,8 +153,8 @@ func TestDetector_UnavailableGroupDelaysNoOther(t *testing.T) {
 }
 
 // BenchmarkDetector reports the CPU time and allocations of all processes for each second that n
-// nested calls wait, and the time until a ring is broken. Ten times the calls should cost at most 15
-// times as much.
+// nested calls wait, and the time until a ring is broken. Ten times the calls should cost at most
+// 15 times as much.
 func BenchmarkDetector(b *testing.B) {
 	for _, shape := range []string{"pool", "chain", "ring"} {
 		for _, role := range []string{"member", "client"} {

@@ -15,7 +15,7 @@
 // The dashboard shows keys, request IDs and the names of their holders, so by default it serves
 // only local callers, such as those of kubectl port-forward. To admit other callers,
 // set Authorize in [Options.Dashboard]. It does not apply to the probes and
-// metrics. Those contain only the keys of elections, which NormalizeKey in [Options.Logs] can hide.
+// metrics. Those contain no keys, unless NormalizeKey in [Options.Logs] labels the elections.
 package observe
 
 import (

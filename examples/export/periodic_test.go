@@ -25,6 +25,9 @@ import (
 // runJob commits work once for first, and for every interval after it, until ctx is done.
 func runJob(ctx context.Context, c *coordinator.Coordinator, guard *sqlfence.Guard[*sql.Tx], name string,
 	first time.Time, interval time.Duration, work func(ctx context.Context, tx *sql.Tx, due time.Time) error) {
+	if first.IsZero() {
+		panic("the job has no first period") // it would catch up from 1970
+	}
 	errNotDue := errors.New("the next period is not due")
 	runNext := func(ctx context.Context, tx *sql.Tx) error {
 		var finished int64 // in Unix nanoseconds
@@ -119,6 +122,7 @@ func (b *billingTest) requireBills(d time.Duration, want string) {
 
 func TestRunJob_FirstStart(t *testing.T) {
 	runBillingTest(t, func(b *billingTest) {
+		require.PanicsWithValue(b, "the job has no first period", func() { runJob(b.Context(), nil, b.guard, "billing", time.Time{}, billingInterval, nil) })
 		b.start(succeed)
 		b.start(succeed)
 		b.requireBills(-time.Second, "")
