@@ -31,8 +31,8 @@ func TestReadme_ContainsSnippets(t *testing.T) {
 	}
 }
 
-// albums is the program of Concepts. The name of an album's file lists its photos, so the tests need
-// no storage for files.
+// albums is the program of Concepts. The name of an album's file lists its photos, so the tests
+// need no storage for files.
 type albums struct {
 	t     *testing.T
 	db    *sql.DB

@@ -57,9 +57,9 @@ const maxRequests = 8192
 
 // maxRead is the maximum number of requests in one call of Read.
 //
-// A group returns at most 8,192 items for one tenant, and omits the rest. Each step of a cycle takes
-// three: a holder, a waiter, and the lease that the waiter holds. A larger read could thus lack a
-// step in every round, and the cycle would never be found.
+// A group returns at most 8,192 items for one tenant, and omits the rest. Each step of a cycle
+// takes three: a holder, a waiter, and the lease that the waiter holds. A larger read could thus
+// lack a step in every round, and the cycle would never be found.
 const maxRead = 2048
 
 // Read returns the result of statemachine.Machine.WaitQueues from a linearizable read. It is

@@ -188,8 +188,8 @@ func (c *cluster) nestedRequests() (requests []Request) {
 	return requests
 }
 
-// verdicts checks all nested requests and returns the cycles of the victims. The victims must be the
-// same whether the requests are checked together or one by one, as in separate processes.
+// verdicts checks all nested requests and returns the cycles of the victims. The victims must be
+// the same whether the requests are checked together or one by one, as in separate processes.
 func (c *cluster) verdicts() (cycles [][]Step) {
 	requests := c.nestedRequests()
 	together, _ := Detect(clients[0].owner, requests, c.read)
