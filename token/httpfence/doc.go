@@ -64,7 +64,8 @@
 // [net/http.ResponseController]. It applies only to the ResponseWriter that the guard passes on,
 // and only until the handler returns. If the handler sends no status, neither does the guard, so a
 // router can still send the handler's error. The exception is a handler whose context has ended,
-// for which the guard sends 504.
+// for which the guard sends 504. It also does so in place of a late 200 without a body, which a
+// router may have sent for that handler.
 //
 // # Limitations
 //

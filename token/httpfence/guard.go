@@ -80,8 +80,8 @@ type Config struct {
 	// HandlerTimeout is the timeout of the handler's context for a write or a shared
 	// read. A handler that ignores it keeps the resource locked. One that returns must
 	// have stopped writing, which the ServeHTTP method of a gRPC server does not ensure.
-	// If it returns after the timeout without a status, the guard sends 504. The write may
-	// then have been applied. The default is 1 minute.
+	// If its answer after the timeout is nothing, or status 200 without a body, the guard sends
+	// 504. The write may have been applied. The default is 1 minute.
 	HandlerTimeout time.Duration
 	// ResponseTimeout limits the total time for which the response to a write or a
 	// shared read may wait for its client. The response is then aborted. The default is

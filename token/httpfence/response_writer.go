@@ -17,15 +17,24 @@ import (
 type streamWriter struct {
 	dst      *clientWriter
 	token    token.Token
-	wrote    bool // the final header has been written
-	panicked bool // the handler has ended without returning
+	expired  func() bool // reports whether the handler's context has ended
+	wrote    bool        // the final header has been written
+	panicked bool        // the handler has ended without returning
 }
 
 // Header implements http.ResponseWriter.
 func (w *streamWriter) Header() http.Header { return w.dst.Header() }
 
-// WriteHeader implements http.ResponseWriter.
+// WriteHeader implements http.ResponseWriter. Once the handler's context has ended, it ignores
+// status 200, which a body or a flush still implies. Otherwise:
+//
+//  1. The guard wraps a Gin router. A handler gives up at its timeout, and just returns.
+//  2. Gin sends 200, as it does for every handler that has sent nothing.
+//  3. The guard can no longer send 504, and the client takes the write for a success.
 func (w *streamWriter) WriteHeader(status int) {
+	if status == http.StatusOK && w.expired() {
+		return
+	}
 	w.setToken(status)
 	w.wrote = w.wrote || status >= 200
 	w.dst.WriteHeader(status)

@@ -217,7 +217,10 @@ func (x *exchange) run(ctx context.Context, r *http.Request, t token.Token, body
 	if len(body) > 0 {
 		r.Body = io.NopCloser(bytes.NewReader(body))
 	}
-	stream := &streamWriter{dst: x.client, token: t}
+	// Compare the time, because a connection that has the same deadline can fail before ctx is
+	// done.
+	expired := func() bool { return !time.Now().Before(deadline) || ctx.Err() != nil }
+	stream := &streamWriter{dst: x.client, token: t, expired: expired}
 	stream.setToken(http.StatusOK) // for a handler that uses its router's ResponseWriter instead, as in Gin
 	returned := false
 	defer func() {
@@ -228,10 +231,7 @@ func (x *exchange) run(ctx context.Context, r *http.Request, t token.Token, body
 	returned = true
 
 	// A handler that gives up often just returns, and the server would report that with 200.
-	// Compare the time, because a connection that has the same deadline can fail before ctx is
-	// done.
-	timedOut := !time.Now().Before(deadline)
-	if !stream.wrote && (timedOut || ctx.Err() != nil) {
+	if !stream.wrote && expired() {
 		// Send no body. In Gin, it would follow one that the handler has sent past the guard.
 		stream.WriteHeader(http.StatusGatewayTimeout)
 	}

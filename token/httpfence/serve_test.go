@@ -74,6 +74,12 @@ func TestHandler_Timeout(t *testing.T) {
 		"no status":  {silentHandlers["return"], http.StatusGatewayTimeout},
 		"own status": {func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusCreated) }, http.StatusCreated},
 		"own body":   {func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "done") }, http.StatusOK},
+		// Gin's engine does this after a handler that has sent nothing.
+		"only 200": {func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusOK) }, http.StatusGatewayTimeout},
+		"200 and body": {func(w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(http.StatusOK)
+			_, _ = io.WriteString(w, "done")
+		}, http.StatusOK},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -129,7 +135,7 @@ func TestHandler_PanicKeepsFenceAndUnlocks(t *testing.T) {
 func TestHandler_StalledClientReleasesLock(t *testing.T) {
 	testutil.Integration(t)
 	s := serve(t, httpfence.Config{HandlerTimeout: 10 * time.Millisecond}, func(w http.ResponseWriter, r *http.Request) {
-		w.WriteHeader(http.StatusOK) // even if the short timeout has passed
+		w.WriteHeader(http.StatusCreated) // even if the short timeout has passed
 		if r.Header.Get(httpfence.TokenHeader) == "5" {
 			_, _ = io.WriteString(w, strings.Repeat("x", 8<<20))
 		}
@@ -139,7 +145,7 @@ func TestHandler_StalledClientReleasesLock(t *testing.T) {
 	require.NoError(t, err)
 	_, err = bufio.NewReader(conn).ReadString('\n') // the handler is running
 	require.NoError(t, err)
-	require.Equal(t, 200, s.do(call{token: 6}).status)
+	require.Equal(t, http.StatusCreated, s.do(call{token: 6}).status)
 }
 
 // rawHead is the start of a request.
