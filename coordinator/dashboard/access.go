@@ -32,9 +32,13 @@ func (d *Dashboard) authorize(r *http.Request) error {
 //
 // The peer's address alone does not show that. A proxy on this machine accepts a remote request,
 // and then connects from a loopback address. It usually keeps the caller's Host or adds a
-// forwarding header. A browser on this machine also connects from a loopback address when another
-// site points its own DNS name there. It then sends that site's name as the Host.
+// forwarding header. With only proxy_pass, nginx does neither, but can use HTTP/1.0, which no
+// browser does. A browser on this machine also connects from a loopback address when another site
+// points its own DNS name there. It then sends that site's name as the Host.
 func isLocal(r *http.Request) bool {
+	if r.Proto == "HTTP/1.0" {
+		return false
+	}
 	for name := range r.Header {
 		if isForwardingHeader(name) {
 			return false

@@ -14,7 +14,7 @@ func TestAccess_OnlyLocalByDefault(t *testing.T) {
 	open := New(Options{Authorize: func(*http.Request) error { return nil }})
 	for _, tt := range []struct {
 		peer, host, header string
-		local              bool
+		http10, local      bool
 	}{
 		{peer: localPeer, host: localHost, local: true},
 		{peer: localPeer, host: "LocalHost", local: true},
@@ -32,11 +32,16 @@ func TestAccess_OnlyLocalByDefault(t *testing.T) {
 		{peer: localPeer, host: localHost, header: "X-Forwarded-Proto"},
 		{peer: localPeer, host: localHost, header: "X-Real-IP"},
 		{peer: localPeer, host: localHost, header: "Via"},
+		{peer: localPeer, host: "127.0.0.1:8080", http10: true}, // nginx with only proxy_pass
 	} {
 		for _, path := range []string{"/", "/json", "/key?key=k", "/json/key?key=k", "/find", "/json/find"} {
 			request := httptest.NewRequest(http.MethodGet, path, nil)
 			request.RemoteAddr = tt.peer
 			request.Host = tt.host
+			if tt.http10 {
+				request.Proto = "HTTP/1.0"
+				request.ProtoMinor = 0
+			}
 			if tt.header != "" {
 				request.Header.Set(tt.header, "")
 			}

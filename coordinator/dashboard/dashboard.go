@@ -73,10 +73,10 @@ type Options struct {
 	// an error, the response is 403 Forbidden and does not include the error.
 	//
 	// If Authorize is nil, only local requests are allowed. A local request comes from 127.0.0.1
-	// or ::1, has one of those or localhost as its Host, and has no forwarding header such as
-	// X-Forwarded-For. Requests through kubectl port-forward are local. Those through a port
-	// that Docker publishes, or through an ingress, are not. A proxy on the same machine that
-	// rewrites Host and adds no such header makes its callers look local.
+	// or ::1, has one of those or localhost as its Host, has no forwarding header such as
+	// X-Forwarded-For, and does not use HTTP/1.0. Requests through kubectl port-forward are local.
+	// Those through a port that Docker publishes, or through an ingress, are not. A proxy on the
+	// same machine that rewrites Host and adds no such header can make its callers look local.
 	//
 	// If your own middleware authenticates the callers, set a function that returns nil.
 	Authorize func(*http.Request) error
