@@ -31,7 +31,7 @@ var hostname = os.Hostname
 // Every other field that holds data has a variable too, such as PALISADE_ZONE or PALISADE_MAX_TTL;
 // docs/configuration.md lists them. An empty variable counts as unset, and one with a comment or
 // quotes is invalid. Logger is slog.Default(), which also gets a warning for each unknown variable
-// that begins with PALISADE_.
+// that begins with PALISADE_. One that seems to be a misspelled PALISADE_POLICY_FILE is invalid.
 //
 // ConfigFromEnv reads the certificate files, and checks the configuration as Open does. The error
 // wraps [coordinator.ErrInvalid], and lists every problem with the name of its variable.
@@ -67,6 +67,7 @@ func ConfigFromEnv() (Config, error) {
 		Logger: logger,
 	}
 	cfg.readNetwork(env)
+	env.CheckPolicyVariable()
 	if _, present := os.LookupEnv(setting.Zone.Variable); present && cfg.Zone == "" && cfg.hasSeeds() {
 		logger.Warn("PALISADE_ZONE is empty, so this member counts as a zone of its own; " +
 			"a pod has its node's zone label only if the Kubernetes cluster copies it")

@@ -406,6 +406,26 @@ func TestConfigFromEnv_Warnings(t *testing.T) {
 	require.Regexp(t, `^.*name=PALISADE_SEED\n$`, log.String())
 }
 
+func TestConfigFromEnv_RefusesMisspelledPolicyFile(t *testing.T) {
+	for _, name := range []string{"POLICY", "POLICYFILE", "POLICY_PATH", "POLICIES", "CLIENT_POLICY_FILE"} {
+		t.Run(name, func(t *testing.T) {
+			setEnv(t, podEnv, name+"=policies.json")
+			_, err := ConfigFromEnv()
+			require.ErrorIs(t, err, coordinator.ErrInvalid)
+			require.ErrorContains(t, err, "PALISADE_"+name+" is not a setting")
+			require.ErrorContains(t, err, "PALISADE_POLICY_FILE")
+		})
+	}
+
+	for _, env := range []string{"POLICY_SERVICE_HOST=10.0.0.1", "POLICY=", "POLICY_OWNER=ops|POLICY_FILE=policies.json"} {
+		t.Run(env, func(t *testing.T) {
+			setEnv(t, podEnv, env)
+			_, err := ConfigFromEnv()
+			require.NoError(t, err)
+		})
+	}
+}
+
 // chanObserver signals that it has received an event.
 type chanObserver chan struct{}
 

@@ -180,9 +180,10 @@ func parseBytes(text string) (int, error) {
 // example. The variable of a setting must never match.
 var serviceLink = regexp.MustCompile(`_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)?)$`)
 
-// WarnOfUnknownVariables logs each environment variable that has the prefix but is not a setting,
-// and so may be misspelled. It does not log the value, which may be a secret.
-func WarnOfUnknownVariables(logger *slog.Logger) {
+// unknownVariables returns the names of the environment variables that have the prefix but are not
+// settings, and so may be misspelled.
+func unknownVariables() []string {
+	var names []string
 	for _, entry := range os.Environ() {
 		name, value, _ := strings.Cut(entry, "=")
 		known := slices.ContainsFunc(All, func(s Setting) bool { return s.Variable == name })
@@ -192,7 +193,31 @@ func WarnOfUnknownVariables(logger *slog.Logger) {
 		// The link PALISADE_PORT is a URL. With a number, someone has tried to choose the port.
 		injected := serviceLink.MatchString(name) && (name != Prefix+"PORT" || strings.Contains(value, "://"))
 		if !injected {
-			logger.Warn("ignoring an unknown environment variable; check its spelling", "name", name)
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// WarnOfUnknownVariables logs each environment variable that may be misspelled. It does not log the
+// value, which may be a secret.
+func WarnOfUnknownVariables(logger *slog.Logger) {
+	for _, name := range unknownVariables() {
+		logger.Warn("ignoring an unknown environment variable; check its spelling", "name", name)
+	}
+}
+
+// CheckPolicyVariable adds a problem if the environment seems to name a policy file with the wrong
+// variable. A warning would not do, because a member without that file lets every client lock and
+// list every key.
+func (e *Env) CheckPolicyVariable() {
+	if e.IsSet(PolicyFile) {
+		return
+	}
+	const stem = "POLIC" // of POLICY and POLICIES
+	for _, name := range unknownVariables() {
+		if strings.Contains(name, stem) && os.Getenv(name) != "" {
+			e.Addf("%.64s is not a setting, so no client would be restricted: rename it to %v, or unset it", name, PolicyFile)
 		}
 	}
 }
