@@ -40,8 +40,8 @@ var errMoved = errors.New("partition: moving to another process")
 // processes differ by at most one. Run publishes value, of at most [MaxValueBytes] bytes, for
 // [Set.Owner].
 //
-// work must run until its context is canceled, and then return promptly. Run releases the lease,
-// and only after work has returned.
+// work must run until its context is canceled, and then return promptly. Run releases the lease
+// only after work has returned.
 //
 //   - If the partition must move, or its lease is lost or revoked, Run cancels work's context.
 //   - If work returns before that, even with nil, Run logs an error and calls it again with a new

@@ -72,7 +72,8 @@ type Config struct {
 	// MaxWaiters limits the requests waiting for one resource. Further requests get
 	// status 503. The default is 32.
 	MaxWaiters int
-	// BodyTimeout limits the time to read a request body. The default is 30 seconds.
+	// BodyTimeout limits the time to read a request body. The default is 30 seconds. Like
+	// ResponseTimeout, it needs a ResponseWriter that supports deadlines.
 	BodyTimeout time.Duration
 	// WaitTimeout limits the wait for a resource, after which the request gets
 	// status 503. The default is 30 seconds.

@@ -27,7 +27,8 @@ const (
 )
 
 // A Locker is a [gocron.Locker] that runs each tick of a job on one scheduler. A tick is skipped
-// if the previous run has not finished. A Locker is safe for concurrent use.
+// if the previous run has not finished. A Locker is safe for concurrent use, but each scheduler
+// needs its own.
 //
 // The job's name identifies its lock, so set it with [gocron.WithName]. gocron's default is the
 // name of the task's function, which different jobs can share and a new release can change.
