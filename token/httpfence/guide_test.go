@@ -1,6 +1,7 @@
 package httpfence_test
 
 import (
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -66,6 +67,7 @@ func TestPruneFences_OldLeaderCreatesResources(t *testing.T) {
 type ginContext struct {
 	Writer  http.ResponseWriter
 	Request *http.Request
+	Errors  []error
 	pending func(*ginContext) // nil once it has run, or after Abort
 }
 
@@ -88,10 +90,17 @@ func TestWrap_InsideGin(t *testing.T) {
 			c.Next()
 		})).ServeHTTP(c.Writer, c.Request)
 		c.Abort() // otherwise Gin runs the handler after a 412
+		if len(c.Errors) > 0 {
+			c.Writer.Header().Del(httpfence.TokenHeader) // Gin would send 200 for the failed write
+		}
 	}
 	var handler echoHandler
 	s.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := &ginContext{Writer: w, Request: r, pending: func(c *ginContext) {
+			if c.Request.Method == http.MethodDelete {
+				c.Errors = append(c.Errors, errors.New("disk full"))
+				return
+			}
 			handler.ServeHTTP(c.Writer, c.Request)
 		}}
 		fenced(c)
@@ -101,4 +110,5 @@ func TestWrap_InsideGin(t *testing.T) {
 	require.Equal(t, "run 1: POST /documents/7 text", s.do(call{token: 5, body: "text"}).body)
 	s.do(call{token: 4}).requireProblem(t, http.StatusPreconditionFailed, "stale-token")
 	require.EqualValues(t, 1, handler.runs.Load())
+	require.Empty(t, s.do(call{token: 5, method: http.MethodDelete}).header.Get(httpfence.TokenHeader))
 }

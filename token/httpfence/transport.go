@@ -190,7 +190,7 @@ func checkAnswer(req *http.Request, resp *http.Response) error {
 		return fmt.Errorf("status %d with Location %.200q: %s", status, resp.Header.Get("Location"), advice)
 	case resp.Header.Get(TokenHeader) != req.Header.Get(TokenHeader):
 		return fmt.Errorf("%w: status %d without the request's %s: the route has no guard, "+
-			"a login or error page has answered, or a gateway drops the header", ErrNoGuard, status, TokenHeader)
+			"the handler has failed or panicked, a login page has answered, or a gateway drops the header", ErrNoGuard, status, TokenHeader)
 	}
 	return nil
 }
