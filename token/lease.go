@@ -57,7 +57,8 @@ func (l idempotentLease) withKey(list func() ([]Write, error)) ([]Write, error) 
 // WithFingerprint returns a Lease whose writes are those of lease, with the hash of request as
 // their [Fingerprint]. A guard stores it with the receipt, and returns [ErrIdempotencyKeyReused]
 // for a later write with the same idempotency key and another fingerprint. If either write has no
-// fingerprint, the later one counts as a retry.
+// fingerprint, the later one counts as a retry. Receipts belong to lock keys, so two writes that
+// share no exclusive lock key are not compared.
 //
 // The request may have any length. It must hold what decides the effect of the write, such as the
 // amount of a transfer, and nothing that differs between attempts, such as the time.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync/atomic"
 	"testing"
@@ -32,7 +33,7 @@ func runJob(ctx context.Context, c *coordinator.Coordinator, guard *sqlfence.Gua
 	runNext := func(ctx context.Context, tx *sql.Tx) error {
 		var finished int64 // in Unix nanoseconds
 		if err := tx.QueryRowContext(ctx, `SELECT finished FROM jobs WHERE name = $1`, name).Scan(&finished); err != nil {
-			return err
+			return fmt.Errorf("read the job's row in the table jobs: %w", err)
 		}
 		due := time.Unix(0, max(first.UnixNano(), finished+interval.Nanoseconds())).UTC()
 		if time.Now().Before(due) {
