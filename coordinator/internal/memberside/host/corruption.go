@@ -30,7 +30,8 @@ func (h *Host) verify(store string, s datadir.State) error {
 		return nil
 	}
 	dir := raftdir.Dir{Path: filepath.Join(store, datadir.RaftDir), Node: s.Node, Deployment: uint64(s.Catalog.ID), HasRun: s.Started > 0}
-	return startError(cfg.Dir, dir.Verify(h.shortage.PebbleFS(cfg.fileSystems().Log)))
+	systems := cfg.fileSystems(func() bool { return false }) // no write has been timed
+	return startError(cfg.Dir, dir.Verify(h.shortage.PebbleFS(systems.Log)))
 }
 
 // startError is like directoryError for an error at a start. A directory in place of

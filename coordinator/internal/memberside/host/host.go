@@ -120,17 +120,24 @@ type FileSystems struct {
 	Engine raftnode.FS // holds the snapshots and Dragonboat's other files
 }
 
-func (cfg *Config) fileSystems() FileSystems {
+// fileSystems returns the member's file systems. diskIsFast is called before each sync of the log.
+func (cfg *Config) fileSystems(diskIsFast func() bool) FileSystems {
 	if cfg.Env.FileSystems == nil {
-		return FileSystems{Log: pebbleutil.NewLogFS(cfg.syncFreesProcessor)}
+		freeProcessor := func() bool { return cfg.syncFreesProcessor(diskIsFast()) }
+		return FileSystems{Log: pebbleutil.NewLogFS(freeProcessor)}
 	}
 	return cfg.Env.FileSystems.(FileSystems)
 }
 
-// syncFreesProcessor reports whether a sync of the log should free its Go processor. It should not
-// if the process is saturated. After each sync, the goroutine would wait a whole scheduling delay
-// for a processor. With 32 computing goroutines, that doubled the time of an acquire.
-func (cfg *Config) syncFreesProcessor() bool { return !cfg.Env.Scheduling.Saturated() }
+// syncFreesProcessor reports whether a sync of the log should free its Go processor. After such a
+// sync, the goroutine must wait for a processor again. That wait is not worth it in two cases:
+//
+//   - The disk is fast, so the sync takes less time than the wait in a busy application.
+//   - The process is saturated, so the wait takes a whole scheduling delay. With 32 computing
+//     goroutines, that doubled the time of an acquire.
+func (cfg *Config) syncFreesProcessor(diskIsFast bool) bool {
+	return !cfg.Env.Scheduling.Saturated() && !diskIsFast
+}
 
 // Host runs the local replicas. It implements protocol.Host.
 type Host struct {

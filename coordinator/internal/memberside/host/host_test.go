@@ -341,17 +341,19 @@ func TestWaitHandover_EndsOnceClusterIsLost(t *testing.T) {
 	})
 }
 
-func TestSync_KeepsProcessorWhileSaturated(t *testing.T) {
+func TestSync_KeepsProcessorIfFastOrSaturated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hasProcessor := make(chan struct{})
 		defer close(hasProcessor)
 		monitor := clock.NewSchedulingMonitor(func() { <-hasProcessor })
 		cfg := Config{Env: hooks.Env{Scheduling: monitor}}
+		const fastDisk, slowDisk = true, false
 
-		require.True(t, cfg.syncFreesProcessor(), "before any delay") // begins a measurement
+		require.True(t, cfg.syncFreesProcessor(slowDisk), "before any delay") // begins a measurement
+		require.False(t, cfg.syncFreesProcessor(fastDisk), "on a fast disk")
 		time.Sleep(clock.SaturationDelay)
-		require.True(t, cfg.syncFreesProcessor(), "after the time slice of one other goroutine")
+		require.True(t, cfg.syncFreesProcessor(slowDisk), "after the time slice of one other goroutine")
 		time.Sleep(time.Millisecond)
-		require.False(t, cfg.syncFreesProcessor(), "behind several goroutines")
+		require.False(t, cfg.syncFreesProcessor(slowDisk), "behind several goroutines")
 	})
 }

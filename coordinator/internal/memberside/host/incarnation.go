@@ -202,6 +202,7 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 	cfg := in.cfg
 	s := in.id.State()
+	systems := cfg.fileSystems(in.diskIsFast)
 	return raftnode.Config{
 		Node:            cfg.Node,
 		Catalog:         c,
@@ -233,9 +234,15 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		OnApply:         cfg.Env.OnApply,
 		OnLogSynced:     cfg.Env.OnLogSynced,
 		OnLogWrite:      cfg.Env.OnLogWrite,
-		LogFS:           in.shortage.PebbleFS(cfg.fileSystems().Log),
-		FS:              raftdir.NewFS(cfg.fileSystems().Engine, in.shortage),
+		LogFS:           in.shortage.PebbleFS(systems.Log),
+		FS:              raftdir.NewFS(systems.Engine, in.shortage),
 	}
+}
+
+// diskIsFast is false until Raft has started.
+func (in *incarnation) diskIsFast() bool {
+	node := in.raft.node()
+	return node != nil && node.DiskIsFast()
 }
 
 // replicaLoop returns a step that starts and deletes replicas as the catalog changes.

@@ -179,6 +179,9 @@ func (n *Node) Leader(group statemachine.GroupID) protocol.LeaderInfo {
 	return leader
 }
 
+// DiskIsFast reports whether a recent write to the log took less than fastWrite. It does not block.
+func (n *Node) DiskIsFast() bool { return n.writes.isFast() }
+
 // Close stops the Node without transferring leadership; see StepDown. Pending calls
 // fail with ErrClosed. When Close returns, every Propose
 // callback has run and no further Sink call starts. Later calls to Close wait for
