@@ -86,7 +86,7 @@ type syncPath string
 
 const (
 	freesProcessor syncPath = "frees processor"
-	keepsProcessor syncPath = "keeps processor" // as in a saturated process
+	keepsProcessor syncPath = "keeps processor" // as on a fast disk, or in a saturated process
 )
 
 // onBothSyncPaths runs test as a parallel subtest for each syncPath.
