@@ -129,7 +129,8 @@ func (g *graph) leaseOf(q *queue, h statemachine.WaitHolder) *lease {
 // reduce removes the waiters that can eventually be granted, and the leases that only they
 // keep. It takes time linear in the size of the graph.
 func (g *graph) reduce() {
-	// separate has left only the leases whose callers are waiting. Any other lease will be released.
+	// separate has left only the leases whose callers are waiting. Any other lease will be
+	// released.
 	for _, q := range g.queues {
 		for _, h := range q.Holders {
 			l := g.leaseOf(q, h)
