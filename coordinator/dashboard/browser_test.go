@@ -152,7 +152,7 @@ func TestBrowser_SaysWhenDataIsOld(t *testing.T) {
 	s.hold(1, nil, "k")
 	s.awaitState(1, "can take locks")
 	stopped := func(load int64) bool { return load == 1 }
-	// Virtual time stands still during a request, so the page itself imitates a frozen process.
+	// Virtual time does not pass during a request, so the page itself imitates a frozen process.
 	const frozen = `window.fetch = () => new Promise(() => {});`
 
 	for _, path := range pagesOfKey {
