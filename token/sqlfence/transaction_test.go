@@ -152,18 +152,24 @@ func TestCommit_SkippedAfterCancel(t *testing.T) {
 	require.Empty(t, f.committed.data)
 }
 
-// lateCancelContext reports cancellation from the second call of Err onward.
-type lateCancelContext struct {
-	context.Context
-	calls int
+// lateCancelDriver cancels a context at the start of each Commit.
+type lateCancelDriver struct {
+	Driver[*sql.Tx]
+	cancel context.CancelFunc
 }
 
-func (c *lateCancelContext) Err() error {
-	c.calls++
-	if c.calls > 1 {
-		return context.Canceled
-	}
-	return nil
+func (d lateCancelDriver) Adapt(tx *sql.Tx) Transaction {
+	return lateCancelTransaction{d.Driver.Adapt(tx), d.cancel}
+}
+
+type lateCancelTransaction struct {
+	Transaction
+	cancel context.CancelFunc
+}
+
+func (t lateCancelTransaction) Commit(ctx context.Context) error {
+	t.cancel()
+	return t.Transaction.Commit(ctx)
 }
 
 // If the context ends between the guard's check and Commit, database/sql rolls
@@ -171,7 +177,8 @@ func (c *lateCancelContext) Err() error {
 func TestCommit_RacingCancelIsDefinite(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
 	f.before = failOn(commit, errors.New("sent"))
-	ctx := &lateCancelContext{Context: context.Background()}
+	ctx, cancel := context.WithCancel(t.Context())
+	g.driver = lateCancelDriver{g.driver, cancel}
 	err := g.transaction(ctx, sql.LevelDefault, func(tx *sql.Tx, _ Conn, _ string) error { return tx.Rollback() })
 	require.ErrorIs(t, err, sql.ErrTxDone)
 	require.NotErrorIs(t, err, token.ErrUnknownOutcome)
