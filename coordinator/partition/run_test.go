@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -209,6 +210,7 @@ func TestRun_RestartsWork(t *testing.T) {
 				}
 				f.join(1)
 				time.Sleep(time.Minute)
+				synctest.Wait() // a restart that is due at this instant must not count as the healthy one
 				started := f.started()
 				others := slices.DeleteFunc(slices.Clone(started), func(n int) bool { return n == 1 })
 				require.Equal(f, []int{0, 2, 3}, others)
