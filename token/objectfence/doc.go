@@ -20,7 +20,7 @@
 // # Limitations
 //
 // Old versions accumulate until [Guard.DeleteUnreferenced] is called, and receipts until
-// [Guard.PruneReceipts] is. Fences are not pruned: each resource keeps one pointer beside its
+// [Guard.PruneReceiptsOf] is. Fences are not pruned: each resource keeps one pointer beside its
 // current version. The pointer holds at most [Config.MaxIdempotencyKeys] receipts and 32 swap IDs.
 //
 // A guard refuses to write to a store that fails [Check]. It cannot detect a server that ignores

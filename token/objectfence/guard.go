@@ -28,7 +28,7 @@ type Config struct {
 	Store Store
 	// MaxIdempotencyKeys is the number of receipts kept in a resource's pointer, which every call
 	// reads. Each older receipt moves to an object of its own, and stays until
-	// Guard.PruneReceipts deletes it. Zero means DefaultMaxIdempotencyKeys, and the maximum is
+	// Guard.PruneReceiptsOf deletes it. Zero means DefaultMaxIdempotencyKeys, and the maximum is
 	// IdempotencyKeysLimit.
 	MaxIdempotencyKeys int
 }

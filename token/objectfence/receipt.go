@@ -112,10 +112,10 @@ func (g *Guard) archiveDropped(ctx context.Context, cur, next pointer) error {
 	return nil
 }
 
-// PruneReceipts deletes the receipts of resource that left its pointer more than age ago. It
-// returns the number deleted, even if it fails. Receipts accumulate until they are pruned, and the
-// newest [Config.MaxIdempotencyKeys] are always kept. It needs no lease and may run at any time in
-// any process.
+// PruneReceiptsOf deletes the receipts of resource that left its pointer more than age ago. It
+// returns the number deleted, even if it fails. resource is a whole name, and not a prefix.
+// Receipts accumulate until they are pruned, and the newest [Config.MaxIdempotencyKeys] are always
+// kept. It needs no lease and may run at any time in any process.
 //
 // A retry of a pruned operation is applied again unless its token is stale, so age must exceed the
 // longest retry period plus the difference between the clocks of this process and the writers. An
@@ -123,7 +123,7 @@ func (g *Guard) archiveDropped(ctx context.Context, cur, next pointer) error {
 //
 // It costs one List, one Get for each receipt outside the pointer, and one Remove for each that it
 // deletes. It blocks until it is finished or ctx is done.
-func (g *Guard) PruneReceipts(ctx context.Context, resource string, age time.Duration) (deleted int64, err error) {
+func (g *Guard) PruneReceiptsOf(ctx context.Context, resource string, age time.Duration) (deleted int64, err error) {
 	if err := guard.ValidateResource(resource); err != nil {
 		return 0, err
 	}

@@ -130,7 +130,7 @@ func TestReceipts_Format(t *testing.T) {
 	})
 }
 
-func TestPruneReceipts(t *testing.T) {
+func TestPruneReceiptsOf(t *testing.T) {
 	const day = 24 * time.Hour
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
@@ -143,7 +143,7 @@ func TestPruneReceipts(t *testing.T) {
 		_, err := g.Do(ctx, keyed(5, 3), put("3"))
 		require.NoError(t, err)
 
-		deleted, err := g.PruneReceipts(ctx, "r", day)
+		deleted, err := g.PruneReceiptsOf(ctx, "r", day)
 		require.NoError(t, err)
 		require.EqualValues(t, 2, deleted)
 		for n, want := range []bool{false, false, true, true} {
@@ -155,9 +155,9 @@ func TestPruneReceipts(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, found)
 
-		_, err = g.PruneReceipts(ctx, "r", 0)
+		_, err = g.PruneReceiptsOf(ctx, "r", 0)
 		require.ErrorIs(t, err, token.ErrInvalid)
-		_, err = g.PruneReceipts(ctx, "", day)
+		_, err = g.PruneReceiptsOf(ctx, "", day)
 		require.ErrorIs(t, err, token.ErrInvalid)
 	})
 }

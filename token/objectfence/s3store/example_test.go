@@ -52,7 +52,7 @@ func replaceReport(ctx context.Context, bucket string, lease token.Lease) error 
 	if err != nil {
 		return err
 	}
-	pruned, err := guard.PruneReceipts(ctx, "report", 90*24*time.Hour)
+	pruned, err := guard.PruneReceiptsOf(ctx, "report", 90*24*time.Hour)
 	if err != nil {
 		return err
 	}
