@@ -88,27 +88,28 @@ func (l *nestedLoad) link(calls, keys int) {
 
 var nestedShapes = map[string]func(*nestedLoad, int){"pool": (*nestedLoad).pool, "chain": (*nestedLoad).chain, "ring": (*nestedLoad).ring}
 
-func allocatedBytes() uint64 {
-	var stats runtime.MemStats
-	runtime.ReadMemStats(&stats)
-	return stats.TotalAlloc
-}
-
+// A round reads each queue a fixed number of times. If each call read the queues that it depends
+// on, ten times the calls would read a hundred times the bytes.
 func TestDetector_GrowsLinearly(t *testing.T) {
 	for name, shape := range nestedShapes {
-		allocated := func(n int) (bytes uint64) {
+		bytesRead := func(n int) (bytes uint64) {
 			synctest.Test(t, func(t *testing.T) {
-				client := harness.New(t, 1).AddClient().Coordinator()
-				load := newNestedLoad(t, client)
+				c := harness.New(t, 1)
+				client := c.AddClient()
+				load := newNestedLoad(t, client.Coordinator())
 				shape(load, n)
-				before := allocatedBytes()
-				time.Sleep(2*deadlock.Timeout + time.Millisecond)
-				bytes = allocatedBytes() - before
+				time.Sleep(deadlock.Timeout / 2) // the calls are queued, and no round has begun
+				before := c.Traffic(1, client.ID()).Bytes
+				time.Sleep(2 * deadlock.Timeout)
+				bytes = c.Traffic(1, client.ID()).Bytes - before
 				require.Equal(t, name == "ring", len(load.victims) == 1, name)
 			})
 			return bytes
 		}
-		assert.Less(t, allocated(500), 15*allocated(50), name)
+		few, many := bytesRead(50), bytesRead(500)
+		t.Logf("%s: %d and %d bytes", name, few, many)
+		assert.Greater(t, many, 5*few, "%s: the rounds must be most of the traffic", name)
+		assert.Less(t, many, 15*few, name)
 	}
 }
 
@@ -172,6 +173,12 @@ func BenchmarkDetector(b *testing.B) {
 			}
 		}
 	}
+}
+
+func allocatedBytes() uint64 {
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return stats.TotalAlloc
 }
 
 func measureDetector(b *testing.B, load *nestedLoad, deadlocked bool) {

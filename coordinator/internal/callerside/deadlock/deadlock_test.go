@@ -407,6 +407,29 @@ func TestDetect_ManyWaiters(t *testing.T) {
 	}
 }
 
+// Many readers of a wait for b, and as many readers of b wait for a. An edge from each waiter to
+// each keeper would make the graph quadratic.
+func TestWaitsFor_GrowsLinearly(t *testing.T) {
+	const readers, maxEdgesPerWaiter = 100, 2
+	c := newCluster(t)
+	for i := range readers {
+		c.run(fmt.Sprintf("P%d a:r", i), fmt.Sprintf("Q%d b:r", i))
+	}
+	for i := range readers {
+		c.run(fmt.Sprintf("P%d b", i), fmt.Sprintf("Q%d a", i))
+	}
+	requests := c.nestedRequests()
+	g := collect(clients[0].owner, requests, func(group statemachine.GroupID, ids []statemachine.OwnedLease) []statemachine.WaitQueue {
+		queues, err := c.read(group, ids)
+		require.NoError(t, err)
+		return queues
+	})
+	cycles, _ := g.victimsAmong(requests)
+	require.Len(t, cycles, 1)
+	edges := slices.Concat(g.waitsFor()...)
+	require.LessOrEqual(t, len(edges), maxEdgesPerWaiter*len(requests))
+}
+
 // One read of all the leases would exceed the limit on a group's result.
 func TestDetect_LongCycleInOneGroup(t *testing.T) {
 	const callers = 4000
