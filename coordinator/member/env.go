@@ -31,7 +31,8 @@ var hostname = os.Hostname
 // Every other field that holds data has a variable too, such as PALISADE_ZONE or PALISADE_MAX_TTL;
 // docs/configuration.md lists them. An empty variable counts as unset, and one with a comment or
 // quotes is invalid. Logger is slog.Default(), which also gets a warning for each unknown variable
-// that begins with PALISADE_. One that seems to be a misspelled PALISADE_POLICY_FILE is invalid.
+// that begins with PALISADE_, in any letter case. While PALISADE_POLICY_FILE is unset, such a
+// variable is invalid if its name begins with PALISADE_POLIC or its value ends in .json.
 //
 // ConfigFromEnv reads the certificate files, and checks the configuration as Open does. The error
 // wraps [coordinator.ErrInvalid], and lists every problem with the name of its variable.

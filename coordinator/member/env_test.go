@@ -407,19 +407,38 @@ func TestConfigFromEnv_Warnings(t *testing.T) {
 }
 
 func TestConfigFromEnv_RefusesMisspelledPolicyFile(t *testing.T) {
-	for _, name := range []string{"POLICY", "POLICYFILE", "POLICY_PATH", "POLICIES", "CLIENT_POLICY_FILE"} {
+	for name, value := range map[string]string{
+		"PALISADE_POLICY":             "/etc/tenants",
+		"PALISADE_POLICIES":           "/etc/tenants",
+		"PALISADE_policy_file":        "/etc/tenants",
+		"palisade_policy_file":        "/etc/tenants",
+		"PALISADE_POLCY_FILE":         "policies.json",
+		"Palisade_Tenants":            "TENANTS.JSON\n",
+		"PALISADE_CLIENT_POLICY_FILE": `"policies.json" # of the tenants`,
+	} {
 		t.Run(name, func(t *testing.T) {
-			setEnv(t, podEnv, name+"=policies.json")
+			setEnv(t, podEnv)
+			t.Setenv(name, value)
 			_, err := ConfigFromEnv()
 			require.ErrorIs(t, err, coordinator.ErrInvalid)
-			require.ErrorContains(t, err, "PALISADE_"+name+" is not a setting")
+			require.ErrorContains(t, err, name+" is not a setting")
 			require.ErrorContains(t, err, "PALISADE_POLICY_FILE")
 		})
 	}
+}
 
-	for _, env := range []string{"POLICY_SERVICE_HOST=10.0.0.1", "POLICY=", "POLICY_OWNER=ops|POLICY_FILE=policies.json"} {
+func TestConfigFromEnv_AcceptsVariablesOfOtherTools(t *testing.T) {
+	for _, env := range []string{
+		"IMAGE_PULL_POLICY=Always",
+		"LOG_FORMAT=json",
+		"POLICY_SERVICE_HOST=10.0.0.1",
+		"POLICY=",
+		"LOCK_KEY=report.json", // from palisadectl run
+		"POLICY_OWNER=ops|CONFIG=app.json|POLICY_FILE=policies.json",
+	} {
 		t.Run(env, func(t *testing.T) {
 			setEnv(t, podEnv, env)
+			t.Setenv("OTHER_POLICY_FILE", "other.json")
 			_, err := ConfigFromEnv()
 			require.NoError(t, err)
 		})

@@ -180,14 +180,14 @@ func parseBytes(text string) (int, error) {
 // example. The variable of a setting must never match.
 var serviceLink = regexp.MustCompile(`_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)?)$`)
 
-// unknownVariables returns the names of the environment variables that have the prefix but are not
-// settings, and so may be misspelled.
+// unknownVariables returns the names of the environment variables that have the prefix, in any
+// letter case, but are not settings, and so may be misspelled.
 func unknownVariables() []string {
 	var names []string
 	for _, entry := range os.Environ() {
 		name, value, _ := strings.Cut(entry, "=")
 		known := slices.ContainsFunc(All, func(s Setting) bool { return s.Variable == name })
-		if known || !strings.HasPrefix(name, Prefix) {
+		if known || !strings.HasPrefix(strings.ToUpper(name), Prefix) {
 			continue
 		}
 		// The link PALISADE_PORT is a URL. With a number, someone has tried to choose the port.
@@ -214,10 +214,21 @@ func (e *Env) CheckPolicyVariable() {
 	if e.IsSet(PolicyFile) {
 		return
 	}
-	const stem = "POLIC" // of POLICY and POLICIES
 	for _, name := range unknownVariables() {
-		if strings.Contains(name, stem) && os.Getenv(name) != "" {
-			e.Addf("%.64s is not a setting, so no client would be restricted: rename it to %v, or unset it", name, PolicyFile)
+		if suggestsPolicyFile(name, os.Getenv(name)) {
+			e.Addf("%.64s is not a setting, so no client would be restricted: if it names the policy file, "+
+				"rename it to %v; otherwise unset it, or give it another prefix", name, PolicyFile)
 		}
 	}
+}
+
+// suggestsPolicyFile reports whether an unknown variable seems to be meant for the policy file. It
+// judges by the value too, which finds any misspelling of the name, as in PALISADE_POLCY_FILE. A
+// name that only contains the word, such as PALISADE_IMAGE_PULL_POLICY, is likely another tool's.
+func suggestsPolicyFile(name, value string) bool {
+	const stem = Prefix + "POLIC" // of POLICY and POLICIES
+	value, _ = CutShellSyntax(value)
+	hasStem := strings.HasPrefix(strings.ToUpper(name), stem)
+	namesJSON := strings.HasSuffix(strings.ToLower(value), ".json")
+	return value != "" && (hasStem || namesJSON)
 }
