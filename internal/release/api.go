@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -23,15 +24,15 @@ var driverChange = regexp.MustCompile(`^\./token/sqlfence\.(Driver|Conn|Transact
 // version in the changelog is a later minor release. Before the first release there is nothing to
 // break.
 func checkAPI(repo string, out io.Writer) error {
-	released, err := latestRelease(repo)
+	released, revision, err := latestRelease(repo)
 	if err != nil {
 		return err
 	}
 	if released == "" {
-		fmt.Fprintln(out, "No release is tagged, so the API was not compared.")
+		fmt.Fprintln(out, "The history has no release, so the API was not compared.")
 		return nil
 	}
-	before, err := releasedAPI(repo, released)
+	before, err := releasedAPI(repo, revision)
 	if err != nil {
 		return err
 	}
@@ -42,14 +43,14 @@ func checkAPI(repo string, out io.Writer) error {
 	report := apidiff.ModuleChanges(before, after)
 	fmt.Fprintf(out, "The API has %d changes since %s.\n%s", len(report.Changes), released, report)
 
-	next, err := changelogVersion(repo)
+	next, err := newestHeading(repo)
 	if err != nil {
 		return err
 	}
 	breaks := slices.ContainsFunc(report.Changes, func(c apidiff.Change) bool {
 		return !c.Compatible && !driverChange.MatchString(c.Message)
 	})
-	mayBreak := semver.Compare(semver.MajorMinor(next), semver.MajorMinor(released)) > 0
+	mayBreak := semver.Compare(semver.MajorMinor(next.version), semver.MajorMinor(released)) > 0
 	if breaks && !mayBreak {
 		return fmt.Errorf("the API is incompatible with %s: undo the changes, or describe them in CHANGELOG.md "+
 			"under the heading of the next minor version", released)
@@ -57,35 +58,53 @@ func checkAPI(repo string, out io.Writer) error {
 	return nil
 }
 
-// latestRelease returns the highest version that is tagged in the history of HEAD, or "" if there
-// is none.
-func latestRelease(repo string) (string, error) {
+// latestRelease returns the highest version in the history of HEAD, or "" if there is none. Its
+// revision is its tag, or else the commit that its heading in the changelog names.
+func latestRelease(repo string) (version, revision string, err error) {
 	shallow, err := run(repo, "git", "rev-parse", "--is-shallow-repository")
 	if err != nil {
-		return "", err
+		return "", "", err
 	}
 	if shallow == "true" {
-		return "", errors.New("a shallow clone may lack the latest release: run git fetch --unshallow --tags")
+		return "", "", errors.New("a shallow clone may lack the latest release: run git fetch --unshallow --tags")
+	}
+	headings, err := readHeadings(repo)
+	if err != nil {
+		return "", "", err
+	}
+	revisions := map[string]string{} // by version
+	for _, h := range headings {
+		if _, err := run(repo, "git", "merge-base", "--is-ancestor", h.commit(), "HEAD"); err == nil {
+			revisions[h.version] = h.commit()
+		}
 	}
 	tags, err := run(repo, "git", "tag", "--merged", "HEAD")
 	if err != nil {
-		return "", err
+		return "", "", err
 	}
-	versions := slices.DeleteFunc(strings.Fields(tags), func(tag string) bool { return !semver.IsValid(tag) })
-	if len(versions) == 0 {
-		return "", nil
+	for tag := range strings.FieldsSeq(tags) {
+		if semver.IsValid(tag) {
+			revisions[tag] = tag
+		}
 	}
-	return slices.MaxFunc(versions, semver.Compare), nil
+	if len(revisions) == 0 {
+		return "", "", nil
+	}
+	version = slices.MaxFunc(slices.Collect(maps.Keys(revisions)), semver.Compare)
+	return version, revisions[version], nil
 }
 
-// releasedAPI returns the public API of a tagged version.
-func releasedAPI(repo, version string) (*apidiff.Module, error) {
+// releasedAPI returns the public API at a Git revision.
+func releasedAPI(repo, revision string) (*apidiff.Module, error) {
 	clone, err := os.MkdirTemp("", "palisade-api-")
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(clone)
-	if _, err := run(repo, "git", "clone", "--quiet", "--branch", version, ".", clone); err != nil {
+	if _, err := run(repo, "git", "clone", "--quiet", "--no-checkout", ".", clone); err != nil {
+		return nil, err
+	}
+	if _, err := run(clone, "git", "checkout", "--quiet", revision); err != nil {
 		return nil, err
 	}
 	modules, err := publishedModules(clone)

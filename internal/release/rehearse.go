@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// rehearse releases a copy of the working tree, under the newest version in the changelog. It
-// leaves the tagged copy in dir/repo and a file-based module proxy in dir/proxy. It prints the
-// shell commands that make the go command use that proxy.
+// rehearse releases a copy of the working tree, under the newest version in the changelog, even if
+// that is not prepared for a release. It leaves the tagged copy in dir/repo and a file-based module
+// proxy in dir/proxy. It prints the shell commands that make the go command use that proxy.
 func rehearse(repo, dir string, out io.Writer) error {
 	if !filepath.IsAbs(dir) {
 		return fmt.Errorf("%s is not an absolute path", dir)
@@ -22,11 +22,12 @@ func rehearse(repo, dir string, out io.Writer) error {
 	if err := copyRepository(repo, clone); err != nil {
 		return err
 	}
-	version, err := changelogVersion(clone)
+	newest, err := newestHeading(clone)
 	if err != nil {
 		return err
 	}
-	if _, err := tag(clone, version); err != nil {
+	version := newest.version
+	if _, err := commitAndTag(clone, version); err != nil {
 		return err
 	}
 	modules, err := publishedModules(clone)

@@ -36,6 +36,10 @@ func nestedGoMod(dir string) string {
 	return "module " + rootModule + "/" + dir + "\n\ngo 1.25.0\n\nrequire " + rootModule + " v0.0.0\n\nreplace " + rootModule + " => ../\n"
 }
 
+func dataDir(version string) string {
+	return "coordinator/member/testdata/golden/datadir-" + version + ".zip"
+}
+
 // newRepository returns a repository with a published and an unpublished nested module.
 func newRepository(t *testing.T) string {
 	source := t.TempDir()
@@ -48,6 +52,7 @@ func newRepository(t *testing.T) string {
 		"adapter/go.mod":            nestedGoMod("adapter"),
 		"adapter/adapter.go":        "package adapter\n\nimport \"" + rootModule + "/lib\"\n\nvar Default lib.Config\n",
 		"bench/go.mod":              nestedGoMod("bench"),
+		dataDir("v0.2.0"):           "",
 	} {
 		require.NoError(t, writeFile(filepath.Join(source, name), text))
 	}
@@ -92,6 +97,7 @@ func TestTag_SecondRelease(t *testing.T) {
 	_, err := tag(repo, "v0.2.0")
 	require.NoError(t, err)
 	replaceInFile(t, filepath.Join(repo, "CHANGELOG.md"), "Unreleased", "0.3.0")
+	require.NoError(t, writeFile(filepath.Join(repo, dataDir("v0.3.0")), ""))
 	require.NoError(t, commit(repo, "describe the next release"))
 	_, err = tag(repo, "v0.3.0")
 	require.NoError(t, err)
@@ -103,6 +109,28 @@ func TestTag_SecondRelease(t *testing.T) {
 	}
 }
 
+// addHeading commits a changelog whose newest heading is text.
+func addHeading(t *testing.T, repo, text string) {
+	replaceInFile(t, filepath.Join(repo, "CHANGELOG.md"), "Unreleased", text)
+	require.NoError(t, commit(repo, "describe the next release"))
+}
+
+func TestTag_PatchReleaseNeedsNoNewDataDirectory(t *testing.T) {
+	repo := newRepository(t)
+	addHeading(t, repo, "0.2.1 - 2027-01-05")
+	_, err := tag(repo, "v0.2.1")
+	require.NoError(t, err)
+}
+
+func TestRehearse_AcceptsUnpreparedRelease(t *testing.T) {
+	repo := newRepository(t)
+	addHeading(t, repo, "0.3.0 (unreleased)")
+	var out strings.Builder
+	require.NoError(t, rehearse(repo, filepath.Join(t.TempDir(), "rehearsal"), &out))
+	assert.Contains(t, out.String(), "REHEARSED_VERSION='v0.3.0'")
+	assert.Empty(t, git(t, repo, "tag"))
+}
+
 func TestTag_ChangesNothingAfterAnError(t *testing.T) {
 	for _, test := range []struct {
 		version string
@@ -111,6 +139,8 @@ func TestTag_ChangesNothingAfterAnError(t *testing.T) {
 	}{
 		{version: "0.2.0", want: "invalid version"},
 		{version: "v0.3.0", want: "add an entry for v0.3.0"},
+		{"v0.2.1", func(repo string) { addHeading(t, repo, "0.2.1 (unreleased)") }, "calls v0.2.1 unreleased"},
+		{"v0.3.0", func(repo string) { addHeading(t, repo, "0.3.0") }, "datadir-v0.3.0.zip is missing"},
 		{"v0.2.0", func(repo string) { git(t, repo, "tag", "adapter/v0.2.0") }, "tag adapter/v0.2.0 exists"},
 		{"v0.2.0", func(repo string) { git(t, repo, "switch", "--detach") }, "HEAD is detached"},
 		{"v0.2.0", func(repo string) {
@@ -147,6 +177,18 @@ func TestCheckAPI_WithoutRelease(t *testing.T) {
 	shallow := t.TempDir()
 	git(t, repo, "clone", "--depth=1", "file://"+repo, shallow)
 	assert.ErrorContains(t, checkAPI(shallow, &out), "shallow clone")
+}
+
+func TestCheckAPI_ComparesWithCommitOfUntaggedRelease(t *testing.T) {
+	repo := newRepository(t)
+	git(t, repo, "tag", "v0.1.0")
+	released := git(t, repo, "rev-parse", "--short", "HEAD")
+	replaceInFile(t, filepath.Join(repo, "CHANGELOG.md"), "0.2.0", "0.2.0 (commit "+released+")")
+	replaceInFile(t, filepath.Join(repo, "lib/lib.go"), "Name", "name")
+	addHeading(t, repo, "0.2.1 (unreleased)")
+	var out strings.Builder
+	assert.ErrorContains(t, checkAPI(repo, &out), "incompatible with v0.2.0")
+	assert.Contains(t, out.String(), "Config.Name: removed")
 }
 
 func TestCheckAPI_OnlyMinorReleaseMayBreak(t *testing.T) {

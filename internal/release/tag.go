@@ -8,7 +8,6 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -18,7 +17,19 @@ import (
 	"golang.org/x/mod/zip"
 )
 
-// tag adds two commits to the current branch, and returns the tags that it puts on the first.
+// tag checks that version is ready to be released, and then calls commitAndTag.
+func tag(repo, version string) (tags []string, err error) {
+	if err := checkReleasable(repo, version); err != nil {
+		return nil, err
+	}
+	if err := checkPrepared(repo, version); err != nil {
+		return nil, err
+	}
+	return commitAndTag(repo, version)
+}
+
+// commitAndTag adds two commits to the current branch, and returns the tags that it puts on the
+// first.
 //
 // Between releases, a nested module finds the root module through a replace directive. The go
 // command ignores that directive in a user's build, and downloads the required version instead.
@@ -28,12 +39,9 @@ import (
 //
 // The second commit restores the directives, so that the nested modules are again tested with the
 // working tree. After an error, the repository is as it was.
-func tag(repo, version string) (tags []string, err error) {
+func commitAndTag(repo, version string) (tags []string, err error) {
 	modules, err := findModules(repo)
 	if err != nil {
-		return nil, err
-	}
-	if err := checkReleasable(repo, version, modules); err != nil {
 		return nil, err
 	}
 	rootSums, err := checksums(repo, version)
@@ -100,59 +108,6 @@ func commit(repo, message string) error {
 	}
 	_, err := run(repo, "git", "commit", "--message", message)
 	return err
-}
-
-func checkReleasable(repo, version string, modules []moduleDir) error {
-	if module.Check(rootModule, version) != nil || version != module.CanonicalVersion(version) {
-		return fmt.Errorf("invalid version %q; want one like v0.1.0", version)
-	}
-	newest, err := changelogVersion(repo)
-	if err != nil {
-		return err
-	}
-	if newest != version {
-		return fmt.Errorf("the newest version in CHANGELOG.md is %s; add an entry for %s first", newest, version)
-	}
-	branch, err := run(repo, "git", "branch", "--show-current")
-	if err != nil {
-		return err
-	}
-	if branch == "" {
-		return errors.New("HEAD is detached; switch to the branch that is to get the release's commits")
-	}
-	changes, err := run(repo, "git", "status", "--porcelain", "--untracked-files=normal")
-	if err != nil {
-		return err
-	}
-	if changes != "" {
-		return fmt.Errorf("commit or remove these changes first:\n%s", changes)
-	}
-	for _, m := range modules {
-		existing, err := run(repo, "git", "tag", "--list", m.tag(version))
-		if err != nil {
-			return err
-		}
-		if existing != "" {
-			return fmt.Errorf("tag %s exists; if it was pushed, choose the next version, because a published one must never change; "+
-				"otherwise delete the earlier run's tags and commits", existing)
-		}
-	}
-	return nil
-}
-
-var changelogHeading = regexp.MustCompile(`(?m)^## (\d+\.\d+\.\d+\S*)`)
-
-// changelogVersion returns the newest version in the changelog, such as "v0.1.0".
-func changelogVersion(repo string) (string, error) {
-	text, err := os.ReadFile(filepath.Join(repo, "CHANGELOG.md"))
-	if err != nil {
-		return "", err
-	}
-	match := changelogHeading.FindSubmatch(text)
-	if match == nil {
-		return "", errors.New(`CHANGELOG.md has no heading like "## 0.1.0"`)
-	}
-	return "v" + string(match[1]), nil
 }
 
 // checksums returns the two go.sum lines of the root module at HEAD.
