@@ -457,7 +457,7 @@ func ExampleObserver() {
 	cfg := member.Config{Dir: "locks", Size: 1}
 
 	m := metrics.New()
-	d := dashboard.New(dashboard.Options{})
+	d := dashboard.New(dashboard.Options{Authorize: dashboard.LocalOnly}) // only if no proxy runs on this machine
 	cfg.Logger = slog.Default()
 	cfg.Observers = []coordinator.Observer{
 		m,

@@ -7,28 +7,65 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 )
 
 // The texts of these errors are the bodies of 403 responses.
 var (
-	errDenied   = errors.New("forbidden")
-	errNotLocal = errors.New("forbidden: the dashboard shows lock keys, so by default it serves only local callers. " +
+	errDenied      = errors.New("forbidden")
+	errNoAuthorize = errors.New("forbidden: the dashboard shows lock keys, so by default it serves nobody. " +
+		"To admit callers, set Authorize in dashboard.Options, which is the field Dashboard of observe.Options. " +
+		"If no proxy runs on this machine or in this pod, set it to dashboard.LocalOnly, which admits localhost and kubectl port-forward. " +
+		"A member in development mode admits localhost without a setting, once it is open")
+	errNotLocal = errors.New("forbidden: this dashboard serves only local callers. " +
 		"Open it at localhost without a proxy, for example with kubectl port-forward. " +
-		"To admit other callers, set Authorize in dashboard.Options, which is the field Dashboard of observe.Options")
+		"To admit other callers, set Authorize in dashboard.Options to a function that authenticates them")
 )
 
-// authorize returns an error if r may not see the dashboard. The error can be shown to the caller.
-func (d *Dashboard) authorize(r *http.Request) error {
-	switch {
-	case d.options.Authorize == nil && !isLocal(r):
+// LocalOnly is a function for [Options.Authorize] that admits only local requests. Use it only if
+// no proxy on the same machine or in the same pod forwards requests to the dashboard. Such a proxy
+// can make a remote request identical to a local one, as nginx and HAProxy do by default.
+//
+// A local request comes from 127.0.0.1 or ::1, has one of those or localhost as its Host, has no
+// forwarding header such as X-Forwarded-For, and does not use HTTP/1.0. Requests through kubectl
+// port-forward are local. Those through a port that Docker publishes, or through an ingress, are not.
+func LocalOnly(r *http.Request) error {
+	if !isLocal(r) {
 		return errNotLocal
-	case d.options.Authorize != nil && d.options.Authorize(r) != nil:
-		return errDenied
 	}
 	return nil
 }
 
-// isLocal reports whether r was made on this machine, and for this machine.
+// authorize returns an error if r may not see the dashboard. The error can be shown to the caller.
+//
+// LocalOnly cannot be the default. A remote caller sends a request to a proxy on this machine. The
+// proxy repeats it from 127.0.0.1, with a local Host and without a forwarding header. The caller
+// would then read every key. Only the program can know that there is no such proxy.
+func (d *Dashboard) authorize(r *http.Request) error {
+	allow := d.options.Authorize
+	if allow == nil && d.inDevelopment() {
+		allow = LocalOnly
+	}
+	if allow == nil {
+		return errNoAuthorize
+	}
+	switch err := allow(r); {
+	case err == nil:
+		return nil
+	case errors.Is(err, errNotLocal):
+		return errNotLocal // without any text that the program has added
+	}
+	return errDenied
+}
+
+// inDevelopment reports whether the dashboard shows a member in development mode.
+func (d *Dashboard) inDevelopment() bool {
+	a := d.attached.Load()
+	return a != nil && bridge.AdminOf(a.node).Development()
+}
+
+// isLocal reports whether r appears to have been made on this machine, and for this machine.
 //
 // The peer's address alone does not show that. A proxy on this machine accepts a remote request,
 // and then connects from a loopback address. It usually keeps the caller's Host or adds a

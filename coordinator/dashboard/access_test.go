@@ -1,16 +1,73 @@
 package dashboard
 
 import (
+	"errors"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-func TestAccess_OnlyLocalByDefault(t *testing.T) {
+// keyPaths are the paths that can show keys.
+var keyPaths = []string{"/", "/json", "/key?key=k", "/json/key?key=k", "/find", "/json/find"}
+
+func respond(d *Dashboard, r *http.Request) *httptest.ResponseRecorder {
+	response := httptest.NewRecorder()
+	d.ServeHTTP(response, r)
+	return response
+}
+
+// A request through nginx or HAProxy on the same machine can be identical to these.
+func TestAccess_NobodyByDefault(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := locktest.New(t, 1)
+		dashboards := map[string]*Dashboard{"not open": New(Options{}), "member": New(Options{}), "client": New(Options{})}
+		dashboards["member"].Attach(cluster.Node(1).Coordinator())
+		dashboards["client"].Attach(cluster.AddClient().Coordinator())
+		for name, d := range dashboards {
+			for _, path := range keyPaths {
+				response := respond(d, testutil.LocalRequest(path))
+				assert.Equal(t, http.StatusForbidden, response.Code, "%s %s", name, path)
+				assert.Regexp(t, "set Authorize.*dashboard.LocalOnly", response.Body.String())
+			}
+		}
+	})
+}
+
+func TestAccess_Development(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir())
+	byDefault := New(Options{})
+	denying := New(Options{Authorize: func(*http.Request) error { return errors.New("denied") }})
+	c, err := member.Open(t.Context(), member.Config{Development: true, Observers: []coordinator.Observer{byDefault, denying}})
+	require.NoError(t, err)
+	defer c.Close()
+
+	local := testutil.LocalRequest("/json")
+	remote := httptest.NewRequest(http.MethodGet, "/json", nil)
+	assert.Equal(t, http.StatusOK, respond(byDefault, local).Code)
+	assert.Equal(t, http.StatusForbidden, respond(byDefault, remote).Code)
+	assert.Equal(t, http.StatusForbidden, respond(denying, local).Code)
+}
+
+func TestAccess_HidesTextAroundLocalOnlyError(t *testing.T) {
+	d := New(Options{Authorize: func(r *http.Request) error { return fmt.Errorf("secret: %w", LocalOnly(r)) }})
+	response := respond(d, httptest.NewRequest(http.MethodGet, "/", nil))
+	assert.Contains(t, response.Body.String(), "only local callers")
+	assert.NotContains(t, response.Body.String(), "secret")
+}
+
+func TestAccess_LocalOnly(t *testing.T) {
 	const localPeer, localHost = "127.0.0.1:50000", "localhost:8080"
-	closed := New(Options{})
+	local := New(Options{Authorize: LocalOnly})
 	open := New(Options{Authorize: func(*http.Request) error { return nil }})
 	for _, tt := range []struct {
 		peer, host, header string
@@ -32,9 +89,9 @@ func TestAccess_OnlyLocalByDefault(t *testing.T) {
 		{peer: localPeer, host: localHost, header: "X-Forwarded-Proto"},
 		{peer: localPeer, host: localHost, header: "X-Real-IP"},
 		{peer: localPeer, host: localHost, header: "Via"},
-		{peer: localPeer, host: "127.0.0.1:8080", http10: true}, // nginx with only proxy_pass
+		{peer: localPeer, host: "127.0.0.1:8080", http10: true}, // nginx before 1.29.7, with only proxy_pass
 	} {
-		for _, path := range []string{"/", "/json", "/key?key=k", "/json/key?key=k", "/find", "/json/find"} {
+		for _, path := range keyPaths {
 			request := httptest.NewRequest(http.MethodGet, path, nil)
 			request.RemoteAddr = tt.peer
 			request.Host = tt.host
@@ -45,15 +102,13 @@ func TestAccess_OnlyLocalByDefault(t *testing.T) {
 			if tt.header != "" {
 				request.Header.Set(tt.header, "")
 			}
-			response := httptest.NewRecorder()
-			closed.ServeHTTP(response, request)
+			response := respond(local, request)
 			assert.Equal(t, tt.local, response.Code != http.StatusForbidden, "%s %+v", path, tt)
 			if response.Code == http.StatusForbidden {
 				assert.Contains(t, response.Body.String(), "set Authorize")
 			}
 
-			response = httptest.NewRecorder()
-			open.ServeHTTP(response, request)
+			response = respond(open, request)
 			assert.NotEqual(t, http.StatusForbidden, response.Code, "with Authorize: %s %+v", path, tt)
 		}
 	}

@@ -310,7 +310,7 @@ func TestBrowser_ShowsEndOfLongKey(t *testing.T) {
 
 func TestBrowser_CountsUnlistedLosses(t *testing.T) {
 	testutil.Integration(t)
-	d := New(Options{})
+	d := New(localOnly)
 	for range 2500 {
 		d.Observe(&coordinator.StateEvent{RequestMeta: requestMeta(1), At: time.Now(), To: coordinator.StateLost})
 	}

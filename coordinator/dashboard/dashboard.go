@@ -1,7 +1,7 @@
 // Package dashboard serves a read-only web UI that shows lock holders, wait
 // queues, deadlocks, lost leases, the membership and the Raft groups.
 //
-//	d := dashboard.New(dashboard.Options{})
+//	d := dashboard.New(dashboard.Options{Authorize: isOperator})
 //	cfg.Observers = append(cfg.Observers, d)
 //	mux.Handle("/palisade/", http.StripPrefix("/palisade", d))
 //	c, err := member.Open(ctx, cfg)
@@ -22,8 +22,8 @@
 // diagnosis of palisadectl status, from its own view of the cluster. Pages update every
 // two seconds. When the last update is over five seconds old, its time and age replace those lines.
 //
-// The pages and their JSON show keys and request IDs, so by default only local callers
-// get them. See [Options.Authorize].
+// The pages and their JSON show keys and request IDs, so outside development mode nobody gets
+// them until [Options.Authorize] is set.
 //
 // # Endpoints
 //
@@ -70,13 +70,11 @@ import (
 // Options configures a [Dashboard]. The zero value is ready to use.
 type Options struct {
 	// Authorize decides who sees the dashboard. It is called for every request. If it returns
-	// an error, the response is 403 Forbidden and does not include the error.
+	// an error, the response is 403 Forbidden and does not include the error's text, unless that
+	// comes from [LocalOnly].
 	//
-	// If Authorize is nil, only local requests are allowed. A local request comes from 127.0.0.1
-	// or ::1, has one of those or localhost as its Host, has no forwarding header such as
-	// X-Forwarded-For, and does not use HTTP/1.0. Requests through kubectl port-forward are local.
-	// Those through a port that Docker publishes, or through an ingress, are not. A proxy on the
-	// same machine that rewrites Host and adds no such header can make its callers look local.
+	// If Authorize is nil, every request is refused. The exception is a member in development
+	// mode, for which the default is LocalOnly once it is open.
 	//
 	// If your own middleware authenticates the callers, set a function that returns nil.
 	Authorize func(*http.Request) error

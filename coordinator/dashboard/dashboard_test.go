@@ -38,11 +38,14 @@ type site struct {
 	dashboard *Dashboard
 }
 
+var localOnly = Options{Authorize: LocalOnly}
+
 // realTime is for sites outside a bubble, where a stalled machine could expire a lease.
 var realTime = locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.TTL = member.DefaultMaxTTL })
 
 func newSite(t testing.TB, nodes int, o Options, opts ...locktest.Option) *site {
 	t.Helper()
+	o.Authorize = LocalOnly
 	s := &site{TB: t, dashboard: New(o)}
 	opts = append(opts, locktest.WithConfig(func(node int, cfg *member.Config) {
 		if node == 1 {
@@ -345,7 +348,7 @@ func TestDashboard_HotKeysCountFailedTryOfSet(t *testing.T) {
 
 func TestDashboard_Client(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &site{TB: t, Cluster: locktest.New(t, 1), dashboard: New(Options{})}
+		s := &site{TB: t, Cluster: locktest.New(t, 1), dashboard: New(localOnly)}
 		s.Node(1).Close()
 		for range 2 {
 			s.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name = "job" })
@@ -664,7 +667,7 @@ func TestDashboard_HeldInUnusedGroups(t *testing.T) {
 
 func TestDashboard_BeforeOpenAndAfterClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		before := New(Options{})
+		before := New(localOnly)
 		for path, want := range map[string]int{"": 200, "key?key=k": 503, "find?prefix=k": 200, "json": 200, "json/find": 200} {
 			status, _, body := get(before, path)
 			require.Equal(t, want, status, path)

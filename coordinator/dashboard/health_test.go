@@ -17,7 +17,7 @@ import (
 
 // dashboardOf returns a new dashboard that shows c, without its events.
 func dashboardOf(c *coordinator.Coordinator) *Dashboard {
-	d := New(Options{})
+	d := New(localOnly)
 	d.attached.Store(&attachment{c, time.Now()})
 	return d
 }

@@ -13,8 +13,8 @@
 // # Access
 //
 // The dashboard shows keys, request IDs and the names of their holders, so by default it serves
-// only local callers, such as those of kubectl port-forward. To admit other callers,
-// set Authorize in [Options.Dashboard]. It does not apply to the probes and
+// nobody, except localhost in development mode. To admit callers, set Authorize in
+// [Options.Dashboard], for example to [dashboard.LocalOnly]. It does not apply to the probes and
 // metrics. Those contain no keys, unless NormalizeKey in [Options.Logs] labels the elections.
 package observe
 
@@ -40,8 +40,8 @@ import (
 
 // Options configures [Install]. The zero value is ready to use.
 type Options struct {
-	// Dashboard configures the dashboard. Unless its Authorize is set, the dashboard serves only
-	// local callers; see [dashboard.Options].
+	// Dashboard configures the dashboard. Unless its Authorize is set, the dashboard serves
+	// nobody outside development mode; see [dashboard.Options].
 	Dashboard dashboard.Options
 
 	// Logs configures the log of lock events.

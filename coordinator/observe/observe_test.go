@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/dashboard"
 	"github.com/palisade-go/palisade/coordinator/election"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
@@ -30,6 +31,8 @@ import (
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
+
+var localDashboard = observe.Options{Dashboard: dashboard.Options{Authorize: dashboard.LocalOnly}}
 
 func get(h http.Handler, path string) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
@@ -90,7 +93,7 @@ func TestHandler_ProbeMethods(t *testing.T) {
 func TestInstall_MemberProbes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var observers []coordinator.Observer
-		h := observe.Install(&observers, observe.Options{})
+		h := observe.Install(&observers, localDashboard)
 		require.Equal(t, notReady, probe(h), "before Open")
 		require.Equal(t, http.StatusOK, get(h, "/metrics").Code)
 		require.Equal(t, http.StatusOK, get(h, "/dashboard/").Code)
@@ -147,8 +150,8 @@ func TestInstall_MemberAndClientInOneProcess(t *testing.T) {
 		// Both configurations begin as copies of one, with room for more observers.
 		memberObservers := make([]coordinator.Observer, 0, 10)
 		clientObservers := memberObservers
-		memberHandler := observe.Install(&memberObservers, observe.Options{})
-		clientHandler := observe.Install(&clientObservers, observe.Options{})
+		memberHandler := observe.Install(&memberObservers, localDashboard)
+		clientHandler := observe.Install(&clientObservers, localDashboard)
 
 		cluster := newMember(t, memberObservers)
 		cluster.Node(1).Close()
@@ -404,7 +407,7 @@ func TestInstall_BlockedLogger(t *testing.T) {
 	defer close(out)
 	cfg := member.Config{Dir: t.TempDir(), Size: 1, Groups: 1}
 	cfg.Logger = slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug}))
-	h := observe.Install(&cfg.Observers, observe.Options{})
+	h := observe.Install(&cfg.Observers, localDashboard)
 	c, err := member.Open(t.Context(), cfg)
 	require.NoError(t, err)
 	lease, err := c.Acquire(t.Context(), "report")
@@ -417,7 +420,7 @@ func TestInstall_BlockedLogger(t *testing.T) {
 }
 
 func TestHandler_Paths(t *testing.T) {
-	h := observe.Install(new([]coordinator.Observer), observe.Options{})
+	h := observe.Install(new([]coordinator.Observer), localDashboard)
 	for _, mount := range []struct{ pattern, strip string }{{"/", ""}, {"/locks/", "/locks"}, {"/locks/", "/locks/"}} {
 		mux := http.NewServeMux()
 		mux.Handle(mount.pattern, http.StripPrefix(mount.strip, h))
@@ -441,7 +444,7 @@ func TestHandler_Paths(t *testing.T) {
 	}
 }
 
-func TestHandler_RefusesOnlyDashboardToOtherHosts(t *testing.T) {
+func TestHandler_RefusesOnlyDashboardByDefault(t *testing.T) {
 	h := observe.Install(new([]coordinator.Observer), observe.Options{})
 	for path, want := range map[string]int{
 		"/dashboard/":     http.StatusForbidden,
@@ -453,6 +456,7 @@ func TestHandler_RefusesOnlyDashboardToOtherHosts(t *testing.T) {
 		response := httptest.NewRecorder()
 		h.ServeHTTP(response, httptest.NewRequest(http.MethodGet, path, nil)) // from 192.0.2.1
 		assert.Equal(t, want, response.Code, path)
+		assert.Equal(t, want, get(h, path).Code, "%s from localhost", path)
 	}
 }
 

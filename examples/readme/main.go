@@ -16,6 +16,7 @@ import (
 	_ "github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/dashboard"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/observe"
 	"github.com/palisade-go/palisade/token/sqlfence"
@@ -30,7 +31,10 @@ func main() {
 	if err != nil {
 		log.Fatal(err) // lists every invalid variable
 	}
-	handler := observe.Install(&cfg.Observers, observe.Options{Ready: ready}) // probes, metrics, dashboard
+	options := observe.Options{Ready: ready}
+	// Remove this line if a proxy runs on this machine or in this pod. Its callers can look local.
+	options.Dashboard.Authorize = dashboard.LocalOnly
+	handler := observe.Install(&cfg.Observers, options) // probes, metrics, dashboard
 	go func() { log.Fatal(http.ListenAndServe(":8080", handler)) }()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

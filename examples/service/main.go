@@ -6,7 +6,10 @@
 //	DATABASE_URL      the PostgreSQL database; in development mode, the default is a SQLite file
 //	API_ADDR          the address for the application's requests (default :8000)
 //	HTTP_ADDR         the address for probes, metrics and the dashboard (default :8080)
-//	DASHBOARD_PUBLIC  "true" shows the dashboard to all who reach HTTP_ADDR, not only to localhost
+//	DASHBOARD_LOCAL   "true" shows the dashboard to localhost; only if no proxy runs beside the process
+//	DASHBOARD_PUBLIC  "true" shows it to all who reach HTTP_ADDR, unless DASHBOARD_LOCAL is "true"
+//
+// Without either of the last two, the dashboard serves nobody, except localhost in development mode.
 //
 // The PALISADE_ variables make it a member or a client; see member.OpenOrConnect.
 package main
@@ -28,6 +31,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/dashboard"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/observe"
 )
@@ -76,7 +80,10 @@ func run(ctx context.Context) error {
 	// 1. The probes, which must answer while the coordinator opens and closes. They share a port
 	// with the metrics and the dashboard, which the application's callers must not see.
 	options := observe.Options{Ready: s.ready}
-	if os.Getenv("DASHBOARD_PUBLIC") == "true" {
+	switch {
+	case os.Getenv("DASHBOARD_LOCAL") == "true":
+		options.Dashboard.Authorize = dashboard.LocalOnly
+	case os.Getenv("DASHBOARD_PUBLIC") == "true":
 		options.Dashboard.Authorize = func(*http.Request) error { return nil }
 	}
 	var observers []coordinator.Observer

@@ -62,6 +62,7 @@ func newCluster(t *testing.T, dsn string, ttl time.Duration) (members []*process
 	for _, addr := range addrs {
 		members = append(members, newProcess(t, certs.Files(certDir, transport.Identity{Member: true}),
 			"DATABASE_URL="+dsn,
+			"DASHBOARD_LOCAL=true",
 			"PALISADE_DIR="+t.TempDir(),
 			"PALISADE_STORAGE=persistent",
 			"PALISADE_SEEDS="+strings.Join(addrs, ","),
@@ -72,6 +73,7 @@ func newCluster(t *testing.T, dsn string, ttl time.Duration) (members []*process
 	}
 	client = newProcess(t, certs.Files(certDir, transport.Identity{Client: "worker"}),
 		"DATABASE_URL="+dsn,
+		"DASHBOARD_PUBLIC=true",
 		"PALISADE_ENDPOINTS="+strings.Join(addrs, ","),
 		"PALISADE_TTL="+ttl.String())
 	return members, client
@@ -183,6 +185,7 @@ func TestService_SQLite(t *testing.T) {
 	for range 2 { // after the restart, the transfer is a retry
 		p.start()
 		p.awaitPage("/readyz", http.StatusOK, "ok")
+		p.awaitPage("/dashboard/find?prefix=service", http.StatusOK, "service/leader")
 		status, body := p.request(t.Context(), http.MethodPost, "/transfers", transferBody("1", "ada", "bob", 250))
 		require.Equal(t, http.StatusOK, status, body)
 		_, body = p.request(t.Context(), http.MethodGet, "/balances", "")

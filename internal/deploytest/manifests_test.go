@@ -161,6 +161,14 @@ func TestManifests_ReferencesResolve(t *testing.T) {
 	require.Equal(t, "8080", scrapers.text("ports.0.port"))
 }
 
+// The pods have no proxy, but the unit is meant to run behind one.
+func TestManifests_OpenDashboardOnlyWithoutProxy(t *testing.T) {
+	pod := parseManifests(t, readFile(t, baseDir+"/members.yaml")).object(t, "StatefulSet", "ledger").get("spec.template.spec")
+	require.Len(t, pod.list("containers"), 1)
+	require.Equal(t, "true", find(t, pod.list("containers.0.env"), "name", "DASHBOARD_LOCAL").text("value"))
+	require.NotContains(t, readFile(t, serviceDir+"/systemd/ledger.service"), "DASHBOARD_")
+}
+
 // A Secret with a fixed name would change under the old pods, where no undo can repair it.
 func TestManifests_SecretNamesFollowContents(t *testing.T) {
 	overlay := parseManifests(t, readFile(t, deployDir+"/kustomization.yaml"))["Kustomization"][0]

@@ -62,7 +62,7 @@ func free(first, count int) (addresses []string, err error) {
 func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
 
 // LocalRequest returns an incoming GET request for path, as a browser on the same machine sends it.
-// The dashboard refuses the requests of [httptest.NewRequest], which come from another host.
+// dashboard.LocalOnly refuses the requests of [httptest.NewRequest], which come from another host.
 func LocalRequest(path string) *http.Request {
 	r := httptest.NewRequest(http.MethodGet, path, nil)
 	r.RemoteAddr = "127.0.0.1:50000"

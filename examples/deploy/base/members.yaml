@@ -86,6 +86,10 @@ spec:
             # For the default client limits; see "Memory" in docs/clients.md. Add what your application needs.
             - name: GOMEMLIMIT
               value: 900MiB
+            # Makes examples/service show its dashboard to kubectl port-forward. Remove it if the pod
+            # gets a proxy, such as a sidecar, whose callers can look local too.
+            - name: DASHBOARD_LOCAL
+              value: "true"
           ports:
             - name: palisade
               containerPort: 7400

@@ -24,6 +24,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/dashboard"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/history"
@@ -152,7 +153,7 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 		observers = append(observers, nopObserver{})
 	}
 	if cfg.Observed {
-		n.observed = observe.Install(&observers, observe.Options{})
+		n.observed = observe.Install(&observers, observe.Options{Dashboard: dashboard.Options{Authorize: dashboard.LocalOnly}})
 	}
 	n.config = cfg
 	logger := slog.New(slog.NewTextHandler(os.Stderr, nil))
