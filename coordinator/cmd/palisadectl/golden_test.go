@@ -24,6 +24,7 @@ func TestGolden_JSONFields(t *testing.T) {
 		"lock revoke":  tenantRevocationView{},
 		"lock watch":   holderSetView{},
 		"member":       change{},
+		"partitions":   partitionsView{},
 		"recover":      recoveryView{},
 		"status":       clusterView{},
 		"version":      versionView{},

@@ -66,20 +66,23 @@ func newRequestView(state string, r coordinator.Request) *requestView {
 func holderViews(holders []coordinator.Holder) []*requestView {
 	views := make([]*requestView, len(holders))
 	for i, h := range holders {
-		state := "held"
-		switch {
-		case h.Delay == coordinator.DelayMinHold:
-			state = "min-hold"
-		case h.Delay == coordinator.DelayLockDelay:
-			state = "lock-delay"
-		case h.Delay == coordinator.DelayDetached:
-			state = "detached"
-		case h.Revoked:
-			state = "revoked"
-		}
-		views[i] = newRequestView(state, h.Request)
+		views[i] = newRequestView(holderState(h), h.Request)
 	}
 	return views
+}
+
+func holderState(h coordinator.Holder) string {
+	switch {
+	case h.Delay == coordinator.DelayMinHold:
+		return "min-hold"
+	case h.Delay == coordinator.DelayLockDelay:
+		return "lock-delay"
+	case h.Delay == coordinator.DelayDetached:
+		return "detached"
+	case h.Revoked:
+		return "revoked"
+	}
+	return "held"
 }
 
 func newHolderSetView(info coordinator.KeyInfo) holderSetView {
@@ -224,23 +227,23 @@ type keyRange struct {
 	limit  uint // 0 for no limit
 }
 
-// readLocks reads the selected keys. The timeout limits each outage and not the whole
+// readKeys reads the selected keys. The timeout limits each outage and not the whole
 // list, which can be long: an attempt that has read a key is followed by one with a new timeout.
-func (c *cli) readLocks(ctx context.Context, client *coordinator.Coordinator, keys keyRange) ([]lockView, error) {
-	views := []lockView{}
+func (c *cli) readKeys(ctx context.Context, client *coordinator.Coordinator, keys keyRange) ([]coordinator.KeyInfo, error) {
+	var infos []coordinator.KeyInfo
 	last := keys.after
 	attempt := func(ctx context.Context) (complete bool, _ error) {
-		before := len(views)
+		before := len(infos)
 		for info, err := range client.List(ctx, keys.prefix, coordinator.WithStartAfter(last), coordinator.WithMaxWaiters(0)) {
-			if err != nil && len(views) > before {
+			if err != nil && len(infos) > before {
 				return false, nil
 			}
 			if err != nil {
 				return false, err
 			}
-			views = append(views, lockView{newHolderSetView(info), info.Group, info.TTL.Seconds(), info.QueueLength, nil})
+			infos = append(infos, info)
 			last = info.Key
-			if uint(len(views)) == keys.limit {
+			if uint(len(infos)) == keys.limit {
 				break
 			}
 		}
@@ -249,15 +252,19 @@ func (c *cli) readLocks(ctx context.Context, client *coordinator.Coordinator, ke
 	for {
 		complete, err := retry(ctx, c, attempt)
 		if complete || err != nil {
-			return views, err
+			return infos, err
 		}
 	}
 }
 
 func (c *cli) listLocks(ctx context.Context, client *coordinator.Coordinator, keys keyRange) error {
-	views, err := c.readLocks(ctx, client, keys)
+	infos, err := c.readKeys(ctx, client, keys)
 	if err != nil {
 		return err
+	}
+	views := make([]lockView, len(infos))
+	for i, info := range infos {
+		views[i] = lockView{newHolderSetView(info), info.Group, info.TTL.Seconds(), info.QueueLength, nil}
 	}
 	return c.print(views, func(t table) {
 		t.row("KEY", "GROUP", "STATE", "PROCESS", "TOKEN", "MODE", "SINCE", "TTL", "WAITERS")

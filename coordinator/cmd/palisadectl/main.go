@@ -171,7 +171,7 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) *exit
 }
 
 func (c *cli) rootCommand() *cobra.Command {
-	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.tokensCommand(), c.autoRepairCommand(), c.lockCommand(), c.clientCommand(), c.runCommand(), c.certsCommand(), c.versionCommand())
+	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.tokensCommand(), c.autoRepairCommand(), c.lockCommand(), c.partitionsCommand(), c.clientCommand(), c.runCommand(), c.certsCommand(), c.versionCommand())
 	root.Long = `Administer a Palisade cluster.
 
 palisadectl connects as a client. Commands that change the cluster or revoke locks need
@@ -186,8 +186,9 @@ Exit codes (run and lock acquire have their own):
   2      invalid usage
   3      cluster unreachable or without a quorum
   4      connection rejected, admin certificate required, or denied by a policy
-  5      membership change, recovery or revocation refused, or detached lock ended
-  6      cluster degraded (status)
+  5      membership change, recovery or revocation refused, detached lock ended,
+         or set not running (partitions)
+  6      cluster degraded (status), or owner missing or counts differ (partitions)
   7      membership change committed, but not finished
   8      another cluster has the same name (status)
   128+N  killed by signal N, as shells report it`

@@ -1,0 +1,233 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/partition"
+)
+
+func (c *cli) partitionsCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "partitions NAME",
+		Short: "Show who owns the partitions of a set",
+		Long: `Show the processes that run the set NAME of package partition, and then the
+partitions without an owner.
+
+OWNED is the number of partitions whose lease a process holds, and SHARE the
+number that it should hold. A process that has crashed keeps both for one TTL.
+A process also owns the partitions on which its work keeps failing.
+
+A partition without an owner is free, or locked by the process that is shown:
+  free                  no process has taken it yet; see the logs of those
+                        that are below their share
+  revoked               its lease was revoked, and has not ended yet
+  other-count           its holder has another number of partitions
+  min-hold, lock-delay  its last lease has ended, but still locks the key
+  shared, semaphore,    it was locked without package partition
+  detached
+
+The command needs a quorum in every group, and the right to read NAME/roster and
+the keys below NAME/partition/. It is not a consistent snapshot, and a partition
+has no owner for a moment when it moves.
+
+Exit codes, besides those of every command:
+  0  every partition has an owner
+  5  no process runs a set with this name
+  6  a partition has no owner, or the processes have different counts`,
+		Example: "  palisadectl partitions orders -o json | jq '.unowned[].partition'",
+		Args:    exactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return c.withQuorum(cmd.Context(), allGroups, func(ctx context.Context, client *coordinator.Coordinator) error {
+				return c.showPartitions(ctx, client, args[0])
+			})
+		},
+	}
+}
+
+func (c *cli) showPartitions(ctx context.Context, client *coordinator.Coordinator, name string) error {
+	inspect := func(key string) (coordinator.KeyInfo, error) {
+		return retry(ctx, c, func(ctx context.Context) (coordinator.KeyInfo, error) {
+			return client.Inspect(ctx, key, coordinator.WithMaxWaiters(0))
+		})
+	}
+	roster, err := inspect(name + "/roster")
+	if err != nil {
+		return err
+	}
+	// A list silently omits the keys that the client may not read, so their partitions would look
+	// free. A policy that allows the prefix itself as a key allows all of them.
+	prefix := name + "/partition/"
+	if _, err := inspect(prefix); err != nil {
+		return err
+	}
+	keys, err := c.readKeys(ctx, client, keyRange{prefix: prefix})
+	if err != nil {
+		return err
+	}
+	status := partition.Summarize(name, roster, keys)
+	if status.Count == 0 {
+		return exitf(exitRefused, "no process runs a set named %q: check that its processes run, and that they pass this name to partition.New", name)
+	}
+	v := newPartitionsView(name, status)
+	if err := c.print(v, v.render); err != nil {
+		return err
+	}
+	if len(v.Unowned) > 0 || slices.ContainsFunc(v.Processes, v.hasOtherCount) {
+		return &exitError{code: exitDegraded}
+	}
+	return nil
+}
+
+// partitionsView mirrors partition.Status.
+type partitionsView struct {
+	Name      string        `json:"name"`
+	Count     int           `json:"count"`
+	Processes []ownerView   `json:"processes"`
+	Unowned   []unownedView `json:"unowned"`
+}
+
+// ownerView mirrors partition.ProcessStatus.
+type ownerView struct {
+	Process     string             `json:"process"`
+	Node        coordinator.NodeID `json:"node,omitzero"`
+	Client      string             `json:"client,omitzero"`
+	Instance    string             `json:"instance,omitzero"`
+	Value       string             `json:"value"`
+	ValueBase64 []byte             `json:"value_base64,omitempty"`
+	Count       int                `json:"count"`
+	Starts      int                `json:"starts"`
+	Share       int                `json:"share"`
+	Owned       int                `json:"owned"`
+	Partitions  []int              `json:"partitions"`
+}
+
+// unownedView describes a partition without an owner.
+type unownedView struct {
+	Partition int `json:"partition"`
+	unownedCause
+}
+
+type unownedCause struct {
+	State   string `json:"state"`
+	Process string `json:"process,omitzero"` // that keeps the key locked
+}
+
+func newPartitionsView(name string, status partition.Status) partitionsView {
+	v := partitionsView{Name: name, Count: status.Count, Unowned: []unownedView{}}
+	label := processLabeler(status.Processes)
+	for _, p := range status.Processes {
+		v.Processes = append(v.Processes, ownerView{
+			Process: label(p.Process), Node: p.Process.Node, Client: p.Process.Client, Instance: p.Process.Instance,
+			Value: p.Value, ValueBase64: binary(p.Value), Count: p.Count,
+			Starts: p.Starts, Share: p.Share, Owned: len(p.Owned), Partitions: append([]int{}, p.Owned...),
+		})
+	}
+	for _, p := range status.Unowned {
+		cause := unownedCause{State: "free"}
+		if h, locked := status.Locked[p]; locked {
+			cause = unownedCause{State: unownedState(h), Process: label(h.Process)}
+		}
+		v.Unowned = append(v.Unowned, unownedView{p, cause})
+	}
+	return v
+}
+
+// processLabeler returns a function that names a process. Like admin.Cluster.Label, it adds the ID
+// to a name that several members have.
+func processLabeler(processes []partition.ProcessStatus) func(coordinator.Process) string {
+	nodesByName := map[string][]coordinator.NodeID{}
+	for _, p := range processes {
+		name := p.Process.String()
+		nodesByName[name] = append(nodesByName[name], p.Process.Node)
+	}
+	return func(p coordinator.Process) string {
+		isOther := func(node coordinator.NodeID) bool { return node != p.Node }
+		if slices.ContainsFunc(nodesByName[p.String()], isOther) {
+			return fmt.Sprintf("%v#%d", p, p.Node)
+		}
+		return p.String()
+	}
+}
+
+// unownedState says why h, which locks a partition's key, is not its owner.
+func unownedState(h coordinator.Holder) string {
+	switch {
+	case h.Delay != 0 || h.Revoked:
+		return holderState(h)
+	case h.Access.Mode != coordinator.ModeExclusive:
+		return h.Access.Mode.String()
+	}
+	return "other-count"
+}
+
+func (v partitionsView) hasOtherCount(p ownerView) bool { return p.Count != 0 && p.Count != v.Count }
+
+// note explains what is unusual about p, if anything is.
+func (v partitionsView) note(p ownerView) string {
+	switch {
+	case p.Count == 0:
+		return "does not use package partition"
+	case v.hasOtherCount(p):
+		return fmt.Sprintf("has another count, %d", p.Count)
+	case p.Starts == 0:
+		return "has left the roster"
+	case p.Starts > 1:
+		return fmt.Sprintf("%d starts have this name and value", p.Starts)
+	case p.Owned < p.Share:
+		return "below its share"
+	}
+	return ""
+}
+
+func (v partitionsView) render(t table) {
+	t.row("Name:", v.Name)
+	t.row("Partitions:", v.Count)
+	t.row("Without an owner:", len(v.Unowned))
+	t.row()
+	t.row("PROCESS", "VALUE", "OWNED", "SHARE", "NOTE")
+	for _, p := range v.Processes {
+		t.row(p.Process, p.Value, p.Owned, p.Share, v.note(p))
+	}
+	if len(v.Unowned) == 0 {
+		return
+	}
+
+	var causes []unownedCause
+	partitions := map[unownedCause][]int{}
+	for _, u := range v.Unowned {
+		if partitions[u.unownedCause] == nil {
+			causes = append(causes, u.unownedCause)
+		}
+		partitions[u.unownedCause] = append(partitions[u.unownedCause], u.Partition)
+	}
+	t.row()
+	t.row("STATE", "LOCKED BY", "PARTITIONS WITHOUT AN OWNER")
+	for _, cause := range causes {
+		t.wrappedRow(reasonWidth, cause.State, cause.Process, formatRanges(partitions[cause]))
+	}
+}
+
+// formatRanges formats ascending numbers as in "0-3 7".
+func formatRanges(numbers []int) string {
+	var ranges []string
+	for len(numbers) > 0 {
+		length := 1
+		for length < len(numbers) && numbers[length] == numbers[0]+length {
+			length++
+		}
+		text := strconv.Itoa(numbers[0])
+		if length > 1 {
+			text += "-" + strconv.Itoa(numbers[length-1])
+		}
+		ranges = append(ranges, text)
+		numbers = numbers[length:]
+	}
+	return strings.Join(ranges, " ")
+}
