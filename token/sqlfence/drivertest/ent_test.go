@@ -2,55 +2,15 @@ package drivertest
 
 import (
 	"context"
-	"crypto/rand"
 	"database/sql"
 	"testing"
 
 	"entgo.io/ent/dialect"
-	entsql "entgo.io/ent/dialect/sql"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
-
-// entDriver returns an ent driver that runs all statements in tx.
-func entDriver(name string, tx *sql.Tx) dialect.Driver {
-	return entTxDriver{entsql.NewDriver(name, entsql.Conn{ExecQuerier: tx}), tx}
-}
-
-type entTxDriver struct {
-	dialect.Driver
-	tx *sql.Tx
-}
-
-// Close does nothing, because the caller of entDriver ends the transaction.
-func (entTxDriver) Close() error { return nil }
-
-// Tx sets a savepoint, so that ent stays in the fenced transaction.
-func (d entTxDriver) Tx(ctx context.Context) (dialect.Tx, error) {
-	s := &entSavepoint{entTxDriver: d, name: "ent_" + rand.Text()}
-	_, err := d.tx.ExecContext(ctx, "SAVEPOINT "+s.name)
-	return s, err
-}
-
-type entSavepoint struct {
-	entTxDriver
-	name  string
-	ended bool
-}
-
-func (s *entSavepoint) Commit() error   { return s.end("RELEASE") }
-func (s *entSavepoint) Rollback() error { return s.end("ROLLBACK TO") }
-
-func (s *entSavepoint) end(verb string) error {
-	if s.ended {
-		return sql.ErrTxDone
-	}
-	s.ended = true
-	_, err := s.tx.Exec(verb + " SAVEPOINT " + s.name)
-	return err
-}
 
 // The test makes the calls of a generated client, so it needs no generated code.
 func TestGuard_Ent(t *testing.T) {

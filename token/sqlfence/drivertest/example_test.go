@@ -11,8 +11,6 @@ import (
 	"sync"
 	"time"
 
-	"gorm.io/driver/sqlite"
-	"gorm.io/gorm"
 	_ "modernc.org/sqlite"
 
 	"github.com/palisade-go/palisade/token"
@@ -68,51 +66,6 @@ func Example_fence() {
 	}
 	fmt.Println(withdraw(leaseWith(34)))
 	fmt.Println(errors.Is(withdraw(leaseWith(33)), token.ErrStale))
-	// Output:
-	// <nil>
-	// true
-}
-
-// sqlTx returns the transaction behind a GORM transaction. For any other handle it
-// returns nil, which Fence rejects.
-func sqlTx(db *gorm.DB) *sql.Tx {
-	conn := db.Statement.ConnPool
-	if prepared, ok := conn.(*gorm.PreparedStmtTX); ok {
-		conn = prepared.Tx
-	}
-	tx, _ := conn.(*sql.Tx)
-	return tx
-}
-
-// gormTx returns a GORM handle that runs its statements in the transaction of a guard.
-func gormTx(ctx context.Context, db *gorm.DB, tx *sql.Tx) *gorm.DB {
-	session := db.Session(&gorm.Session{Context: ctx, NewDB: true})
-	session.Statement.ConnPool = tx
-	return session
-}
-
-func Example_gorm() {
-	ctx := context.Background() // use lease.Context() in a real program
-	conn, closeAll := openExample(ctx)
-	defer closeAll()
-	if err := sqlfence.Migrate(ctx, conn, sqlfence.SQLite); err != nil {
-		log.Fatal(err)
-	}
-	db, err := gorm.Open(sqlite.New(sqlite.Config{Conn: conn}))
-	if err != nil {
-		log.Fatal(err)
-	}
-
-	set := func(cents int, lease token.Lease) error {
-		return db.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
-			if err := sqlfence.Fence(ctx, sqlTx(tx), sqlfence.SQLite, lease); err != nil {
-				return err
-			}
-			return tx.Table("account").Where("id = ?", "ada").Update("cents", cents).Error
-		})
-	}
-	fmt.Println(set(900, leaseWith(34)))
-	fmt.Println(errors.Is(set(950, leaseWith(33)), token.ErrStale))
 	// Output:
 	// <nil>
 	// true

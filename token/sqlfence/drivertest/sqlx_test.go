@@ -12,16 +12,6 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// sqlxTx returns an sqlx handle that runs its statements in tx, with the settings of template.
-//
-// A type that embeds a new sqlx.Tx and adds DriverName is not enough. sqlx would not recognize it,
-// and would map struct fields by its default rules instead of by the pool's Mapper.
-func sqlxTx(template *sqlx.Tx, tx *sql.Tx) *sqlx.Tx {
-	wrapped := *template
-	wrapped.Tx = tx
-	return &wrapped
-}
-
 func TestGuard_Sqlx(t *testing.T) {
 	type change struct {
 		DocumentID string `json:"id"`
