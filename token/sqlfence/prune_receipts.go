@@ -18,10 +18,11 @@ import (
 // Once all of those are gone, a retry is applied again unless its token is stale. So olderThan must
 // exceed the longest retry period under prefix, plus any forward clock jump.
 //
-// PruneReceipts reads all receipts under prefix in pages, and deletes up to [MaxPruneRows] in each
-// transaction. Receipts that are locked are left for the next call. It blocks until it is finished
-// or ctx is done. It returns [token.ErrInvalid] if olderThan is below one millisecond, or prefix is
-// neither empty nor a valid key.
+// PruneReceipts reads all receipts under prefix in pages, so its time grows with their number, even
+// if few are old. It deletes up to [MaxPruneRows] in each transaction. Receipts that are locked are
+// left for the next call. It blocks until it is finished or ctx is done. It returns
+// [token.ErrInvalid] if olderThan is below one millisecond, or prefix is neither empty nor a valid
+// key.
 func (g *Guard[Tx]) PruneReceipts(ctx context.Context, prefix string, olderThan time.Duration) (int64, error) {
 	if err := guard.ValidatePrefix(prefix); err != nil {
 		return 0, err

@@ -62,7 +62,8 @@ const (
 )
 
 // oldReceipts returns a condition for the receipts between two keys that are older than an age.
-// With coalesce, the database cannot use the index on at, which has the old receipts of all keys.
+// Tables from before version 0.3.0 have an index on at, which has the old receipts of all keys.
+// With coalesce, the database cannot use it.
 func (s syntax) oldReceipts() string {
 	return s.fromReceipt + ` AND ` + s.toReceipt + ` AND coalesce(at < ` + s.ago + `, false)`
 }

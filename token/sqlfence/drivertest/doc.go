@@ -7,7 +7,7 @@
 //	PALISADE_TEST=integration PALISADE_POSTGRES='host=/var/run/postgresql user=postgres' go test
 //
 // It also adds the MySQL or MariaDB server in PALISADE_MYSQL, a go-sql-driver DSN
-// such as root@unix(/run/mysqld/mysqld.sock)/. One optional test uses PALISADE_MYSQL_CLUSTER,
+// such as root@unix(/run/mysqld/mysqld.sock)/. Optional tests use PALISADE_MYSQL_CLUSTER,
 // the DSN of a node of Galera or of multi-primary Group Replication.
 //
 // Each test creates and drops its own schema. If a variable is unset, its tests

@@ -156,21 +156,41 @@ func TestPruneReceipts_ReadsEachRowAFewTimes(t *testing.T) {
 		{postgresAt(sql.LevelDefault), `ANALYZE palisade_operation`, postgresRowsRead},
 		{mysqlDefault, `ANALYZE TABLE palisade_operation`, mysqlRowsRead},
 	} {
-		t.Run(server.name, func(t *testing.T) {
-			const (
-				many           = 20 * sqlfence.MaxPruneRows
-				maxReadsPerRow = 8
-			)
-			f := newFixture(t, server.target, sqlfence.Config{})
-			f.db.SetMaxOpenConns(1) // the counters are those of a session
-			f.insertPrunable(t, "billing", many)
-			f.insertPrunable(t, "order", many)
-			f.exec(t, server.analyze)
-			before := server.rowsRead(t, f)
-			require.Equal(t, many, f.pruneReceipts(t, "order"))
-			require.Less(t, server.rowsRead(t, f)-before, int64(maxReadsPerRow*many))
-		})
+		fixtures := map[string]func(*testing.T, target) fixture{
+			"Current": func(t *testing.T, tgt target) fixture { return newFixture(t, tgt, sqlfence.Config{}) },
+			"Indexed": newIndexedFixture,
+		}
+		for tables, create := range fixtures {
+			t.Run(server.name+"/"+tables, func(t *testing.T) {
+				const (
+					many           = 20 * sqlfence.MaxPruneRows
+					maxReadsPerRow = 8
+				)
+				f := create(t, server.target)
+				f.db.SetMaxOpenConns(1) // the counters are those of a session
+				f.insertPrunable(t, "billing", many)
+				f.insertPrunable(t, "order", many)
+				f.exec(t, server.analyze)
+				before := server.rowsRead(t, f)
+				require.Equal(t, many, f.pruneReceipts(t, "order"))
+				require.Less(t, server.rowsRead(t, f)-before, int64(maxReadsPerRow*many))
+			})
+		}
 	}
+}
+
+// Every write with an idempotency key would maintain another index, and no query would use it.
+func TestMigrate_ReceiptsHaveOnlyPrimaryKey(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		countIndexes := map[sqlfence.Dialect]string{
+			sqlfence.PostgreSQL: `SELECT count(*) FROM pg_index WHERE indrelid = 'palisade_operation'::regclass`,
+			sqlfence.SQLite:     `SELECT count(*) FROM pragma_index_list('palisade_operation')`,
+			sqlfence.MySQL: `SELECT count(DISTINCT index_name) FROM information_schema.statistics
+WHERE table_schema = database() AND table_name = 'palisade_operation'`,
+		}
+		f := newFixture(t, tgt, sqlfence.Config{})
+		require.EqualValues(t, 1, f.queryInt(t, countIndexes[f.dialect]))
+	})
 }
 
 // postgresRowsRead adds the counts that the session has reported to those that it has not.

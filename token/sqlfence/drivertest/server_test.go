@@ -70,8 +70,8 @@ func TestMySQL_ClusterNeedsOneWriter(t *testing.T) {
 	f.requireOnlyOneWriter(t)
 }
 
-// This test needs a real node, which CI does not start.
-func TestMySQL_RealClusterNeedsOneWriter(t *testing.T) {
+// clusterTarget returns a node of a real cluster, which CI does not start, or skips the test.
+func clusterTarget(t *testing.T) target {
 	dsn := os.Getenv("PALISADE_MYSQL_CLUSTER")
 	if dsn == "" {
 		t.Skip("PALISADE_MYSQL_CLUSTER is not set")
@@ -79,7 +79,11 @@ func TestMySQL_RealClusterNeedsOneWriter(t *testing.T) {
 	t.Setenv("PALISADE_MYSQL", dsn)
 	tgt := mysqlDefault
 	tgt.dialect = sqlfence.MySQLOneWriter
-	f := newFixture(t, tgt, sqlfence.Config{})
+	return tgt
+}
+
+func TestMySQL_RealClusterNeedsOneWriter(t *testing.T) {
+	f := newFixture(t, clusterTarget(t), sqlfence.Config{})
 	f.accept(t, "document", 5)
 	f.requireOnlyOneWriter(t)
 	f.requireUpdateNeedsOneWriter(t)
@@ -102,7 +106,7 @@ func TestMySQL_ServerIsCheckedOnce(t *testing.T) {
 func TestUpdateMySQL_RefusesTiDBAndVitess(t *testing.T) {
 	f, fc := openFaulty(t, mysqlDefault)
 	db := pool(t, sql.OpenDB(fc))
-	for _, version := range []string{"8.0.11-TiDB-v8.5.0", "8.0.30-Vitess"} {
+	for _, version := range []string{"8.0.11-TiDB-v8.5.0", "8.0.30-Vitess", "8.0.23-PlanetScale"} {
 		fc.rewrite = strings.NewReplacer("@@version,", "'"+version+"',").Replace
 		require.ErrorIs(t, sqlfence.UpdateMySQL(t.Context(), db, mysqlSetWriter, 5, 5), sqlfence.ErrUnsupportedServer)
 	}
@@ -125,4 +129,19 @@ func (f fixture) requireUpdateNeedsOneWriter(t *testing.T) {
 	require.ErrorContains(t, err, "UpdateMySQLOneWriter")
 	require.NoError(t, sqlfence.UpdateMySQLOneWriter(ctx, f.db, mysqlSetWriter, 7, 7))
 	require.ErrorIs(t, sqlfence.UpdateMySQLOneWriter(ctx, f.db, mysqlSetWriter, 6, 6), sqlfence.ErrNotWritten)
+}
+
+// A conflict makes the new holder start again, with a snapshot that has its predecessor's writes.
+func TestFence_YugabyteDBTakesOverWithConflict(t *testing.T) {
+	f, fc := openFaulty(t, postgresAt(sql.LevelReadCommitted))
+	require.NoError(t, f.guard.DoConcurrent(t.Context(), document(5), statement(incrementWrites)))
+	fc.rewrite = strings.NewReplacer("version()", "'PostgreSQL 15.2-YB-2.25.0.0-b0 on x86_64-pc-linux-gnu'").Replace
+	f.db = pool(t, sql.OpenDB(fc))
+
+	tx := beginSQL(t, f)
+	err := tx.fence(t.Context(), "document", 6)
+	require.True(t, f.dialect.Retryable(err), "%v", err)
+	tx = beginSQL(t, f)
+	require.NoError(t, tx.fence(t.Context(), "document", 6))
+	require.NoError(t, tx.commit())
 }

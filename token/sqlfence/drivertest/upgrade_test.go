@@ -13,15 +13,26 @@ import (
 	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
 // newOldFixture creates the guard's tables without the columns lock_digest and fingerprint.
-func newOldFixture(t *testing.T, tgt target) fixture {
+func newOldFixture(t *testing.T, tgt target) fixture { return newGoldenFixture(t, tgt, "-1.sql") }
+
+// newIndexedFixture creates the guard's tables with those columns, and with an index on the time of
+// the receipts.
+func newIndexedFixture(t *testing.T, tgt target) fixture {
+	return newGoldenFixture(t, tgt, "-1-digests.sql")
+}
+
+// newGoldenFixture creates the guard's tables from the golden file with the given suffix.
+func newGoldenFixture(t *testing.T, tgt target, suffix string) fixture {
 	f := fixture{target: tgt, connect: tgt.open(t)}
 	f.db = f.connect(t)
-	schema, err := os.ReadFile("../testdata/golden/" + strings.ToLower(tgt.dialect.String()) + "-1.sql")
+	database := strings.TrimSuffix(tgt.dialect.String(), "OneWriter")
+	schema, err := os.ReadFile("../testdata/golden/" + strings.ToLower(database) + suffix)
 	require.NoError(t, err)
 	f.execScript(t, string(schema))
 	f.guard = newGuard(t, tgt, f.db, sqlfence.Config{})
@@ -66,6 +77,18 @@ func TestMigrate_AddsColumnsAndKeepsReceipts(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, token.Receipt{Token: 5, Value: []byte("old"), Replayed: true}, receipt)
 		}
+	})
+}
+
+func TestMigrate_KeepsTablesWithIndex(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newIndexedFixture(t, tgt)
+		require.NoError(t, f.insertOldReceipt(t.Context(), f.db, "document"))
+		require.NoError(t, sqlfence.Migrate(t.Context(), f.db, f.dialect))
+		receipt, err := f.guard.DoWithReceipt(t.Context(), keyedSet(6, "document"), nothing)
+		require.NoError(t, err)
+		require.True(t, receipt.Replayed)
+		require.Equal(t, 1, f.pruneReceipts(t, ""))
 	})
 }
 
@@ -171,4 +194,70 @@ func TestMigrate_QueuesNoWriterBehindPausedHolder(t *testing.T) {
 			require.Equal(t, timeout, migrator.queryString(t, server.readTimeout), "the session has changed")
 		})
 	}
+}
+
+// The server is private, because the test makes its autovacuum start every second.
+func TestMigrate_CancelsAutovacuum(t *testing.T) {
+	s := newServer(t)
+	tgt := postgresAt(sql.LevelDefault)
+	tgt.open = func(t *testing.T) func(*testing.T) *sql.DB { return connectTo(s.config(t)) }
+	f := newOldFixture(t, tgt)
+	f.execScript(t, `ALTER SYSTEM SET autovacuum_naptime = 1;
+ALTER SYSTEM SET deadlock_timeout = '2s';
+SELECT pg_reload_conf();
+ALTER TABLE palisade_operation SET (autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1);
+INSERT INTO palisade_operation (resource, operation, value, at)
+SELECT 'document', n, repeat('v', 1000)::bytea, now() FROM generate_series(1, 20000) AS n`)
+	testutil.Poll(t, "an autovacuum", func() bool {
+		return f.queryInt(t, `SELECT count(*) FROM pg_stat_progress_vacuum WHERE relid = 'palisade_operation'::regclass`) > 0
+	})
+	require.NoError(t, sqlfence.Migrate(t.Context(), f.db, f.dialect))
+}
+
+// PostgreSQL does not cancel a VACUUM that a user has started. The transaction stands for one.
+func TestMigrate_OutlastsVacuumAndStatementTimeout(t *testing.T) {
+	f := newOldFixture(t, postgresAt(sql.LevelDefault))
+	vacuum, err := f.db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	defer vacuum.Rollback()
+	_, err = vacuum.ExecContext(t.Context(), `LOCK TABLE palisade_operation IN SHARE UPDATE EXCLUSIVE MODE`)
+	require.NoError(t, err)
+
+	migrator := f
+	migrator.db = f.connect(t)
+	migrator.db.SetMaxOpenConns(1)
+	migrator.exec(t, `SET statement_timeout = '10s'`)
+	migrator.exec(t, `SET deadlock_timeout = '1min'`)
+	migrated := make(chan error, 1)
+	go func() { migrated <- sqlfence.Migrate(t.Context(), migrator.db, f.dialect) }()
+	const countWaits = `SELECT count(*) FROM pg_locks
+WHERE relation = 'palisade_operation'::regclass AND mode = 'ShareUpdateExclusiveLock' AND NOT granted`
+	testutil.Poll(t, "the wait for the vacuum", func() bool { return f.queryInt(t, countWaits) == 1 })
+	require.NoError(t, f.insertOldReceipt(t.Context(), f.db, "meanwhile"))
+	require.EqualValues(t, 1, f.queryInt(t, countWaits), "the writer has waited for Migrate")
+	testutil.Poll(t, "the statement's timeout", func() bool { return f.queryInt(t, countWaits) == 0 })
+	require.NoError(t, vacuum.Rollback())
+	require.NoError(t, <-migrated)
+}
+
+// Galera runs ALTER TABLE at once, and aborts the transactions that have used the table.
+func TestMigrate_RealGaleraRepeatsOpenWrite(t *testing.T) {
+	f := newIndexedFixture(t, clusterTarget(t))
+	if f.queryInt(t, `SELECT count(*) FROM information_schema.plugins WHERE plugin_name = 'wsrep'`) == 0 {
+		t.Skip("the cluster is not Galera")
+	}
+	f.exec(t, `CREATE TABLE bill (id SERIAL)`)
+	attempts := 0
+	err := f.guard.Do(t.Context(), keyedSet(5, "document"), func(ctx context.Context, tx *sql.Tx) error {
+		attempts++
+		_, err := tx.ExecContext(ctx, `INSERT INTO bill VALUES ()`)
+		if attempts == 1 {
+			f.exec(t, `ALTER TABLE palisade_operation DROP COLUMN fingerprint`)
+			require.NoError(t, sqlfence.Migrate(ctx, f.db, f.dialect))
+		}
+		return err
+	})
+	require.NoError(t, err)
+	require.Equal(t, 2, attempts)
+	require.EqualValues(t, 1, f.queryInt(t, `SELECT count(*) FROM bill`))
 }

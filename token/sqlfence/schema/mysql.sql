@@ -51,8 +51,7 @@ CREATE TABLE IF NOT EXISTS palisade_operation (
     at DATETIME(6) NOT NULL,
     lock_digest VARBINARY(32),
     fingerprint VARBINARY(32),
-    PRIMARY KEY (resource, operation),
-    INDEX palisade_operation_at (at)
+    PRIMARY KEY (resource, operation)
 ) ENGINE = InnoDB;
 
 INSERT INTO palisade_schema (version) VALUES (1) ON DUPLICATE KEY UPDATE version = version;

@@ -55,6 +55,4 @@ CREATE TABLE IF NOT EXISTS palisade_operation (
     PRIMARY KEY (resource, operation)
 );
 
-CREATE INDEX IF NOT EXISTS palisade_operation_at ON palisade_operation (at);
-
 INSERT INTO palisade_schema (version) VALUES (1) ON CONFLICT (version) DO NOTHING;
