@@ -19,9 +19,9 @@ const (
 	// SQLite is SQLite 3.35 or later.
 	SQLite
 	// MySQL is MySQL 8.0 or MariaDB 10.6 or later, with InnoDB tables. [Migrate] and the writes
-	// return [ErrUnsupportedServer] on TiDB, on Vitess, and on a node of Galera or of multi-primary
-	// Group Replication. A [Guard] checks the server until that succeeds once, and [Fence] checks
-	// it whenever it raises a fence.
+	// return [ErrUnsupportedServer] on TiDB, on Vitess or PlanetScale, and on a node of Galera or
+	// of multi-primary Group Replication. A [Guard] checks the server until that succeeds once, and
+	// [Fence] checks it whenever it raises a fence.
 	MySQL
 	// MySQLOneWriter is like MySQL, but accepts a node of Galera or of multi-primary Group
 	// Replication. With it, the program states that the writes of all its processes go to one node.
@@ -81,7 +81,7 @@ type database interface {
 	// called only after errOldSnapshot.
 	restart(ctx context.Context, tx Conn) error
 	// alterTable runs an ALTER TABLE statement. If it does not get the table's lock soon, it fails
-	// with a conflict; see addColumn.
+	// with a conflict; see addColumn. On Galera, the transactions that have the lock fail instead.
 	alterTable(ctx context.Context, db *sql.DB, statement string) error
 	// retryable reports whether err is a conflict with another transaction.
 	retryable(err error) bool

@@ -38,7 +38,11 @@ func Schema(d Dialect) string {
 //
 // Migrate waits for concurrent migrations until ctx is done. To add a column, it also waits up to
 // two minutes for the open transactions that have an idempotency key. Meanwhile, it delays new ones
-// for up to a second at a time.
+// for up to a second at a time. On PostgreSQL, it cancels an autovacuum of the table, as any ALTER
+// TABLE does.
+//
+// Galera does not let Migrate wait. It aborts those transactions with a conflict, and their guards
+// run them again.
 func Migrate(ctx context.Context, db *sql.DB, d Dialect) error {
 	g, err := New(db, d, Config{})
 	if err != nil {

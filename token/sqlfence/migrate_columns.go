@@ -23,7 +23,8 @@ const (
 // These are the remedies for missingColumnsError.
 const (
 	migrateRemedy = "call sqlfence.Migrate with a role that may alter the table"
-	lockedRemedy  = "transactions with an idempotency key keep the table locked, so call sqlfence.Migrate while no long one is open"
+	lockedRemedy  = "transactions with an idempotency key, or maintenance such as a VACUUM, keep the table locked, " +
+		"so call sqlfence.Migrate when those have ended"
 )
 
 // addColumn adds a column to palisade_operation, unless it exists.

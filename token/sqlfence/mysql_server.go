@@ -67,8 +67,9 @@ func multiWriterCluster(variables map[string]string) string {
 	return ""
 }
 
-// checkMySQLVersion returns ErrUnsupportedServer for TiDB and Vitess. An operator can replace the
-// version of either, so it also looks at the variable version_comment.
+// checkMySQLVersion returns ErrUnsupportedServer for TiDB and Vitess, which PlanetScale runs under
+// its own name. An operator can replace the version of either, so it also looks at the variable
+// version_comment.
 func checkMySQLVersion(version, comment string) error {
 	text := strings.ToLower(version + " " + comment)
 	hasVitessComment := strings.HasPrefix(comment, "Version: ") && strings.Contains(comment, "(Git revision ")
@@ -76,7 +77,7 @@ func checkMySQLVersion(version, comment string) error {
 	switch {
 	case strings.Contains(text, "tidb"):
 		product = "TiDB"
-	case strings.Contains(text, "vitess"), hasVitessComment:
+	case strings.Contains(text, "vitess"), strings.Contains(text, "planetscale"), hasVitessComment:
 		product = "Vitess"
 	default:
 		return nil

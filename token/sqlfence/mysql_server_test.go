@@ -46,6 +46,7 @@ func TestCheckServer_RefusesOnlyKnownServers(t *testing.T) {
 		"TiDB":              {variables{"version": "8.0.11-TiDB-v8.5.0"}, "TiDB", false},
 		"renamed TiDB":      {variables{"version": "8.0.30", "version_comment": "TiDB Server (Apache License 2.0)"}, "TiDB", false},
 		"Vitess":            {variables{"version": "8.0.30-Vitess"}, "Vitess", false},
+		"PlanetScale":       {variables{"version": "8.0.23-PlanetScale"}, "Vitess", false},
 		"renamed Vitess":    {variables{"version": "8.0.30", "version_comment": "Version: 19.0.0 (Git revision a577cc4da)"}, "Vitess", false},
 	} {
 		for _, d := range []Dialect{MySQL, MySQLOneWriter} {

@@ -143,8 +143,11 @@ func (postgres) checkMark(ctx context.Context, tx Conn, id string) (tables strin
 // error, it rejects all statements until the client rolls back.
 func (postgres) checkActive(context.Context, Conn) error { return nil }
 
+// readsLatest is false on YugabyteDB, whose version contains -YB-. Unless a flag of the server is
+// set, it reports read committed, but gives the whole transaction one snapshot.
 func (postgres) readsLatest(ctx context.Context, tx Conn) (bool, error) {
-	const query = `SELECT 1 WHERE current_setting('transaction_isolation') = 'read committed'`
+	const query = `SELECT 1 WHERE current_setting('transaction_isolation') = 'read committed'
+AND version() NOT LIKE '%-YB-%'`
 	return queryRow(ctx, tx, query, nil, new(int))
 }
 
@@ -167,9 +170,28 @@ func (postgres) restart(ctx context.Context, tx Conn) error {
 	return err
 }
 
+// postgresAlter runs an ALTER TABLE statement, which waits half a second for the table's lock.
+//
+// PostgreSQL cancels an autovacuum only for a statement that has waited for deadlock_timeout, which
+// is one second by default. So a long autovacuum would outlast every attempt. After a timeout, the
+// block therefore waits longer for the lock that a vacuum holds, which delays no writer. It keeps
+// that lock, so that no vacuum can start, and runs the statement again.
+const postgresAlter = `DO $$ BEGIN
+	SET LOCAL lock_timeout = '500ms';
+	%[1]s;
+EXCEPTION WHEN lock_not_available THEN
+	PERFORM set_config('lock_timeout', (setting::bigint + 500)::text, true) FROM pg_settings WHERE name = 'deadlock_timeout';
+	LOCK TABLE palisade_operation IN SHARE UPDATE EXCLUSIVE MODE;
+	SET LOCAL lock_timeout = '500ms';
+	%[1]s;
+END $$`
+
 // alterTable sends one statement, so that a process that pauses cannot keep the table locked.
 func (postgres) alterTable(ctx context.Context, db *sql.DB, statement string) error {
-	_, err := db.ExecContext(ctx, `DO $$ BEGIN SET LOCAL lock_timeout = '500ms'; `+statement+`; END $$`)
+	_, err := db.ExecContext(ctx, fmt.Sprintf(postgresAlter, statement))
+	if sqlState(err) == postgresQueryCanceled { // the session's statement_timeout ended the waits
+		return fmt.Errorf("%w: %w", errLockTimeout, err)
+	}
 	return wrapLockTimeout(err)
 }
 
