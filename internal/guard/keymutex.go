@@ -10,6 +10,9 @@ import (
 // ErrTooManyWaiters is returned by Lock when a key already has MaxWaiters waiters.
 var ErrTooManyWaiters = errors.New("too many waiters")
 
+// ErrStopped is returned by LockUnless when its channel is closed.
+var ErrStopped = errors.New("stopped")
+
 // KeyMutex holds one context-aware mutex per key. Idle keys use no memory. The zero value is ready
 // to use.
 type KeyMutex struct {
@@ -30,6 +33,12 @@ type entry struct {
 // be called exactly once. If ctx is done, Lock returns ctx.Err(), even if the key
 // is free.
 func (m *KeyMutex) Lock(ctx context.Context, key string) (unlock func(), err error) {
+	return m.LockUnless(ctx, key, nil)
+}
+
+// LockUnless is like Lock, but also stops waiting when stop is closed. It may still lock a key that
+// is free.
+func (m *KeyMutex) LockUnless(ctx context.Context, key string, stop <-chan struct{}) (unlock func(), err error) {
 	e, err := m.ref(key)
 	if err != nil {
 		return nil, err
@@ -39,6 +48,9 @@ func (m *KeyMutex) Lock(ctx context.Context, key string) (unlock func(), err err
 	case <-ctx.Done():
 		m.unref(key, e)
 		return nil, ctx.Err()
+	case <-stop:
+		m.unref(key, e)
+		return nil, ErrStopped
 	}
 	unlock = func() {
 		<-e.sem

@@ -38,7 +38,23 @@ func meansNotApplied(err error) bool {
 // UnknownOutcome returns the error of a write that failed with err, but may have been applied. It
 // wraps token.ErrUnknownOutcome and HideNotApplied(err).
 func UnknownOutcome(err error) error {
-	return fmt.Errorf("%w: %w", token.ErrUnknownOutcome, HideNotApplied(err))
+	return &callError{fmt.Errorf("%w: %w", token.ErrUnknownOutcome, HideNotApplied(err))}
+}
+
+// A callError reports the failure of one call of a guard, although it wraps several errors.
+type callError struct{ error }
+
+func (e *callError) Unwrap() error { return e.error }
+
+// Interrupted reports whether err says only that the end of ctx has interrupted a call of a guard.
+// It is false for a list of errors, because the others may be failures of their own.
+func Interrupted(ctx context.Context, err error) bool {
+	for ; err != nil; err = errors.Unwrap(err) {
+		if _, ok := err.(*callError); ok {
+			return errors.Is(err, ctx.Err()) || errors.Is(err, context.Cause(ctx))
+		}
+	}
+	return false
 }
 
 // HideNotApplied returns an error with the text of err. It matches each error in err that does not
@@ -94,10 +110,10 @@ func WithContextError(ctx context.Context, err error) error {
 		return err
 	}
 	if cause := Cause(ctx); !errors.Is(err, cause) {
-		err = fmt.Errorf("%w: %w", cause, err)
+		err = &callError{fmt.Errorf("%w: %w", cause, err)}
 	}
 	if !errors.Is(err, ctxErr) {
-		err = fmt.Errorf("%w: %w", ctxErr, err)
+		err = &callError{fmt.Errorf("%w: %w", ctxErr, err)}
 	}
 	return err
 }
