@@ -208,3 +208,10 @@ func applyOptions[T any, Option ~func(*T)](o *T, p *problems, opts []Option) {
 		opt(o)
 	}
 }
+
+// OnlyTTL implements bridge.OptionReader.
+func (a adminCalls) OnlyTTL(opts []AcquireOption) (AcquireOption, time.Duration) {
+	all := acquireOptions{ttl: a.c.cfg.TTL}
+	applyOptions(&all, new(problems), opts)
+	return func(o *acquireOptions) { o.ttl, o.hasTTL = all.ttl, all.hasTTL }, all.ttl
+}

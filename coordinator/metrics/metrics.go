@@ -323,6 +323,8 @@ var (
 	staleTerms = desc("election_stale_terms_total", "Terms of a leader or a partition's owner that ended because their fencing token was stale.")
 
 	partitionsOwned   = desc("partitions_owned", "Partitions that this process owns, in all sets.")
+	partitionsIdle    = desc("partitions_idle", "Partitions of this process's share that it is not working on, or whose work keeps failing.")
+	partitionCalls    = desc("partition_calls_total", "Routed calls that ran here (local), were sent on (forwarded), or were sent in vain (repeated).", "route")
 	partitionMoves    = desc("partition_moves_total", "Partitions that this process has taken.")
 	partitionFailures = desc("partition_failures_total", "Calls of a partition's work that failed, returned early or lost their lease.")
 
@@ -336,7 +338,7 @@ var (
 		isClient, isSpare, available, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
 		repairEnabled, repairs, warnings,
-		leading, staleTerms, partitionsOwned, partitionMoves, partitionFailures,
+		leading, staleTerms, partitionsOwned, partitionsIdle, partitionCalls, partitionMoves, partitionFailures,
 		certExpiry, certRotateBy, rootsExpiry,
 	}
 )
@@ -363,6 +365,10 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	total(droppedLogs, status.DroppedLogRecords)
 	partitions := bridge.AdminOf(s.node).Partitions()
 	gauge(partitionsOwned, float64(partitions.Owned.Load()))
+	gauge(partitionsIdle, float64(partitions.Idle()))
+	total(partitionCalls, partitions.LocalCalls.Load(), "local")
+	total(partitionCalls, partitions.ForwardedCalls.Load(), "forwarded")
+	total(partitionCalls, partitions.RepeatedCalls.Load(), "repeated")
 	total(partitionMoves, partitions.Moves.Load())
 	total(partitionFailures, partitions.Failures.Load())
 	total(staleTerms, bridge.AdminOf(s.node).Elections().StaleTerms.Load())

@@ -40,6 +40,17 @@ func checkCount(h coordinator.Holder, count int) error {
 		ErrCountMismatch, count, h.Process, published)
 }
 
+// checkRoster returns an ErrCountMismatch if the oldest count on the roster is not the given one.
+// Later processes with another count never work.
+func checkRoster(roster []coordinator.Holder, count int) error {
+	for _, h := range roster {
+		if published, _ := parseMetadata(h.Metadata); published != 0 {
+			return checkCount(h, count)
+		}
+	}
+	return nil
+}
+
 // shareOf returns how many of count partitions belong to the holder of the roster lease self.
 // roster lists the holders, oldest first. It fails if the oldest count is another one.
 //
@@ -52,16 +63,11 @@ func checkCount(h coordinator.Holder, count int) error {
 // But if A leaves before that, X finds itself the oldest, and starts to work. So B must not work
 // until X has left.
 func shareOf(roster []coordinator.Holder, self token.Token, count int) (int, error) {
-	oldestWithCount := slices.IndexFunc(roster, func(h coordinator.Holder) bool {
-		published, _ := parseMetadata(h.Metadata)
-		return published != 0
-	})
+	if err := checkRoster(roster, count); err != nil {
+		return 0, err
+	}
 	for i, h := range roster {
-		err := checkCount(h, count)
-		if err != nil && i == oldestWithCount {
-			return 0, err
-		}
-		if err != nil {
+		if checkCount(h, count) != nil {
 			roster = roster[:i]
 			break
 		}

@@ -1,14 +1,11 @@
 package partition
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
-	"github.com/palisade-go/palisade/token"
 )
 
 // Bounds of the exponential backoff before work that has failed is called again.
@@ -21,13 +18,9 @@ const (
 // keeps a lease that always ends at once from causing a busy loop.
 const lossDelay = 500 * time.Millisecond
 
-// stopTimeout is how long work may take to return after a cancellation, before a warning is logged.
-const stopTimeout = 5 * time.Second
-
-// errorLogsPerMinute keeps thousands of partitions that fail together from filling the log.
-const errorLogsPerMinute = 10
-
-var errReturnedEarly = errors.New("work returned nil before its context was canceled")
+// maxRepeatedFailure is how soon after its start a call of work must fail for the metrics to expect
+// that the next will fail too.
+const maxRepeatedFailure = time.Minute
 
 // A claim is a partition that counts toward this process's share. It ends when its context is
 // canceled, even if work has not returned yet.
@@ -58,11 +51,19 @@ func (r *runner) start(ctx context.Context, p int, lease *coordinator.Lease, end
 func (r *runner) keep(c *claim, lease *coordinator.Lease) {
 	defer c.stop(nil)
 	backoff := wait.Backoff{Base: minRestartDelay, Limit: maxRestartDelay}
+	var trial time.Duration
 	for {
 		began := time.Now()
-		r.call(c, lease)
-		if time.Since(began) > maxRestartDelay { // after a long run, this is a new failure
+		r.call(c, lease, trial)
+		lasted := time.Since(began)
+		if lasted > maxRestartDelay { // after a long run, this is a new failure
 			backoff.Reset()
+		}
+		// Work that always fails after a timeout of 30 seconds is running nearly all the time. So
+		// the next call counts as working only once it has clearly outlasted this one.
+		trial = 0
+		if lasted < maxRepeatedFailure {
+			trial = lasted + maxRestartDelay
 		}
 		wait.For(c.ctx, lease.Done(), backoff.Next())
 		held := lease.Held()
@@ -79,61 +80,4 @@ func (r *runner) keep(c *claim, lease *coordinator.Lease) {
 			return
 		}
 	}
-}
-
-// call calls work once, and reports any failure. It releases the lease only if work panics.
-func (r *runner) call(c *claim, lease *coordinator.Lease) {
-	counters := r.process.Partitions()
-	counters.Owned.Add(1)
-	context.AfterFunc(lease.Context(), func() { counters.Owned.Add(-1) })
-
-	ctx, cancel := lease.Bind(c.ctx)
-	defer cancel()
-	working, finish := context.WithCancel(context.Background())
-	defer finish()
-	stopWatching := context.AfterFunc(ctx, func() {
-		if wait.Sleep(working, stopTimeout) {
-			r.c.Logger().Warn("the work on a partition has not returned, although its context is canceled",
-				"key", lease.Key(), "partition", c.partition, "waited", stopTimeout)
-			c.stop(nil) // if the lease is lost, the partition must not wait for this call
-		}
-	})
-	defer stopWatching()
-
-	returned := false
-	defer func() {
-		if !returned {
-			lease.MarkInterrupted()
-			_ = lease.Release(c.ctx)
-		}
-	}()
-	err := r.work(ctx, c.partition, lease)
-	returned = true
-
-	if ctx.Err() != nil && r.process.IsCancellation(ctx, err) {
-		err = nil
-	}
-	if !c.ended() {
-		err = cmp.Or(err, lease.Err(), errReturnedEarly)
-	}
-	if err == nil {
-		return
-	}
-	counters.Failures.Add(1)
-	if errors.Is(err, token.ErrStale) && lease.Held() {
-		r.process.Elections().StaleTerms.Add(1)
-	}
-	r.logError("the work on a partition has failed", "key", lease.Key(), "partition", c.partition, "token", lease.Token(), "cause", err)
-}
-
-// logError logs an error, unless too many were logged recently. The next record counts those.
-func (r *runner) logError(message string, args ...any) {
-	if !r.errorLogs.Allow() {
-		r.unloggedErrors.Add(1)
-		return
-	}
-	if n := r.unloggedErrors.Swap(0); n > 0 {
-		args = append(args, "suppressed", n)
-	}
-	r.c.Logger().Error(message, args...)
 }

@@ -41,15 +41,19 @@ type fixture struct {
 	logs      testutil.Buffer
 	// work, if set, is called in place of waiting for the context.
 	work workFunc
+	// load, if set, makes work serve the process's router with the state that it returns.
+	load func(context.Context, *coordinator.Lease) (*state, error)
 
 	mu      sync.Mutex
 	running []map[*coordinator.Lease]*process // by partition
 	starts  []int                             // calls of work, by partition
+	latest  map[string]*process               // the last start, by value
 }
 
 type process struct {
 	*locktest.Node
 	set    *partition.Set
+	router *partition.Router[*state]
 	cancel context.CancelFunc
 	result <-chan error // of Run
 }
@@ -60,7 +64,7 @@ func (p *process) value() string { return fmt.Sprint("address ", p.ID()) }
 func run(t *testing.T, members, count int, test func(*fixture), opts ...locktest.Option) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		f := &fixture{T: t, cluster: locktest.New(t, members, opts...), count: count, starts: make([]int, count)}
+		f := &fixture{T: t, cluster: locktest.New(t, members, opts...), count: count, starts: make([]int, count), latest: map[string]*process{}}
 		for range count {
 			f.running = append(f.running, map[*coordinator.Lease]*process{})
 		}
@@ -70,12 +74,30 @@ func run(t *testing.T, members, count int, test func(*fixture), opts ...locktest
 
 // start starts a process that is not added to f.processes.
 func (f *fixture) start(count int, opts ...coordinator.AcquireOption) *process {
-	node := f.cluster.AddClient(func(cfg *coordinator.ClientConfig) {
+	return f.startOn(f.client(), count, opts...)
+}
+
+func (f *fixture) client() *locktest.Node {
+	return f.cluster.AddClient(func(cfg *coordinator.ClientConfig) {
 		cfg.Name = "app"
 		cfg.Logger = slog.New(slog.NewTextHandler(&f.logs, nil))
 	})
+}
+
+// crash kills p, and starts it again at once.
+func (f *fixture) crash(p *process, opts ...coordinator.AcquireOption) *process {
+	p.Kill()
+	p.Restart()
+	return f.startOn(p.Node, f.count, opts...)
+}
+
+func (f *fixture) startOn(node *locktest.Node, count int, opts ...coordinator.AcquireOption) *process {
 	ctx, cancel := context.WithCancel(f.Context())
 	p := &process{Node: node, set: partition.New(node.Coordinator(), "orders", count, opts...), cancel: cancel}
+	p.router = partition.NewRouter[*state](p.set)
+	f.mu.Lock()
+	f.latest[p.value()] = p
+	f.mu.Unlock()
 	var returned sync.WaitGroup
 	returned.Add(1)
 	f.Cleanup(returned.Wait)
@@ -103,6 +125,9 @@ func (f *fixture) call(ctx context.Context, p *process, n int, lease *coordinato
 		delete(f.running[n], lease)
 	}()
 
+	if f.load != nil {
+		return f.serve(ctx, p, lease)
+	}
 	if f.work != nil {
 		return f.work(ctx, n, lease)
 	}

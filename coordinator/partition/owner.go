@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"context"
 	"iter"
 
@@ -22,21 +23,33 @@ type Owner struct {
 // Owner returns the owner of partition p, or [ErrNoOwner], as while the partition moves.
 //
 // It reads and fails like [coordinator.Coordinator.Inspect]. It also returns
-// [coordinator.ErrInvalid] if there is no partition p, and [ErrCountMismatch] if the owner has
+// [coordinator.ErrInvalid] if there is no partition p, and [ErrCountMismatch] if the owners have
 // another count.
 func (s *Set) Owner(ctx context.Context, p int) (Owner, error) {
 	if err := s.validatePartition(p); err != nil {
 		return Owner{}, err
 	}
+	owner, err := s.inspect(ctx, p)
+	if err == nil && owner.Token == 0 {
+		err = cmp.Or(s.mismatch(ctx), ErrNoOwner)
+	}
+	return owner, err
+}
+
+// inspect returns the owner of partition p, or the zero Owner.
+func (s *Set) inspect(ctx context.Context, p int) (Owner, error) {
 	info, err := s.c.Inspect(ctx, s.key(p), coordinator.WithMaxWaiters(0))
 	if err != nil {
 		return Owner{}, err
 	}
-	owner, err := s.ownerOf(info)
-	if err == nil && owner.Token == 0 {
-		err = ErrNoOwner
-	}
-	return owner, err
+	return s.ownerOf(info)
+}
+
+// mismatch returns an ErrCountMismatch if the roster shows another count. That explains a partition
+// without an owner, which may be beyond that count. It ignores a failure to read the roster.
+func (s *Set) mismatch(ctx context.Context) error {
+	roster, _ := s.c.Inspect(ctx, s.rosterKey(), coordinator.WithMaxWaiters(0))
+	return checkRoster(roster.Holders, s.count)
 }
 
 // Owners returns the owner of every partition, indexed by partition. A partition without an owner
@@ -73,6 +86,9 @@ func (s *Set) Observe(ctx context.Context, p int) iter.Seq2[Owner, error] {
 			var owner Owner
 			if err == nil {
 				owner, err = s.ownerOf(info)
+			}
+			if err == nil && owner.Token == 0 && last == nil {
+				err = s.mismatch(ctx)
 			}
 			if err != nil {
 				yield(Owner{}, err)

@@ -61,6 +61,14 @@ func TestOwners(t *testing.T) {
 				require.ErrorIs(f, err, want)
 			}
 		}
+
+		const beyond = 20 // the owners have no such partition
+		larger := partition.New(c, "orders", 24)
+		_, err = larger.Owner(f.Context(), beyond)
+		require.ErrorIs(f, err, partition.ErrCountMismatch)
+		for _, err = range larger.Observe(f.Context(), beyond) {
+			require.ErrorIs(f, err, partition.ErrCountMismatch)
+		}
 	})
 }
 

@@ -2,8 +2,8 @@
 // moves as few as possible when a process starts or stops.
 //
 // The owner of a partition holds an exclusive lease on the key NAME/partition/N, and publishes a
-// value, such as its address. Most programs need only [Set.Run]. To route a request, find its
-// partition with [Set.Of], and that partition's owner with [Set.Owner] or [Set.Observe].
+// value, such as its address. Most programs need only [Set.Run]. A [Router] runs each request in
+// the process that owns its key's partition.
 //
 // A paused owner can resume after the next one has started. Fence every write with the partition's
 // lease; see package [token].
@@ -42,7 +42,8 @@ const (
 )
 
 var (
-	// ErrNoOwner is returned by [Set.Owner] when the partition has no owner.
+	// ErrNoOwner is returned by [Set.Owner] when the partition has no owner, and by [Router.Do] when
+	// no owner has accepted the call in time.
 	ErrNoOwner = errors.New("partition: no owner")
 
 	// ErrCountMismatch means that another process uses the same name with another number of

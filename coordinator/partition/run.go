@@ -1,39 +1,24 @@
 package partition
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"math/rand/v2"
+	"log/slog"
 	"slices"
+	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/time/rate"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
-// Bounds of the exponential backoff between attempts to join the roster or to find free partitions.
-const (
-	minPollInterval = 10 * time.Millisecond
-	maxPollInterval = 500 * time.Millisecond
-)
-
-// maxRefusal is how long ErrLimitExceeded may prevent all progress before Run returns it. A rate
-// limit admits another request within that time. A quota does not, and the other processes can take
-// this one's share only after it has left the roster.
-const maxRefusal = 5 * time.Second
-
-// maxConcurrentTries bounds the requests that are wasted if a limit or an outage fails them all.
-const maxConcurrentTries = 512
-
-// errMoved is the cause with which the work on an excess partition is canceled.
-var errMoved = errors.New("partition: moving to another process")
+// watchTrial is how long a watch of the roster must last before a process that a limit has refused
+// joins again.
+const watchTrial = time.Second
 
 // Run makes this process an owner of partitions, and blocks until ctx is done. It calls work on a
 // goroutine of its own for each partition p of the process's share. The shares of up to 4,096
@@ -58,13 +43,17 @@ var errMoved = errors.New("partition: moving to another process")
 // The last releases may still be on their way when Run returns. Call Close or Shutdown before the
 // process exits, or its partitions may stay locked for one TTL.
 //
-// Run waits through outages. It can take partitions only while every group has a quorum, and
-// otherwise logs an error. It stops all work and returns an error that wraps one of these:
+// After a crash, Run first waits up to one TTL for the leases of the earlier start to expire, so
+// that a process that keeps crashing takes no partitions from the others. It recognizes that start
+// by the process's name and value. So value should stay the same across restarts, and differ
+// between processes that have the same name.
+//
+// Run waits through outages, rate limits and full quotas. It can take partitions only while every
+// group has a quorum. If it cannot take more, it keeps those that it has, logs an error and tries
+// again. It stops all work and returns an error that wraps one of these:
 //   - [coordinator.ErrInvalid]: an argument of New or Run is invalid.
 //   - [ErrCountMismatch]: a process that was there earlier has another count.
 //   - [coordinator.ErrPermissionDenied]: the client's policy does not allow the keys or an option.
-//   - [coordinator.ErrLimitExceeded]: a quota has refused the watch of the roster, or has refused
-//     every further lease for 5 seconds.
 func (s *Set) Run(ctx context.Context, value string, work func(ctx context.Context, p int, lease *coordinator.Lease) error) error {
 	if err := s.validate(); err != nil {
 		return err
@@ -78,12 +67,16 @@ func (s *Set) Run(ctx context.Context, value string, work func(ctx context.Conte
 	opts := append(slices.Clip(s.opts), coordinator.WithMetadata(formatMetadata(s.count, value)))
 	r := &runner{
 		Set:           s,
+		id:            bridge.RunID{Name: s.name, Value: strings.Clone(value)},
 		work:          work,
 		process:       bridge.AdminOf(s.c),
 		rosterOpts:    append(slices.Clip(opts), coordinator.WithShared()),
 		partitionOpts: append(slices.Clip(opts), coordinator.WithSingleHolder()),
-		errorLogs:     rate.NewLimiter(rate.Every(time.Minute/errorLogsPerMinute), errorLogsPerMinute),
+		errors:        newLimitedLog(s.c.Logger(), slog.LevelError),
+		warnings:      newLimitedLog(s.c.Logger(), slog.LevelWarn),
 	}
+	r.gauges = r.process.Partitions().Add(r.id)
+	defer r.process.Partitions().Remove(r.id)
 
 	running, stop := r.process.UntilShutdown(ctx)
 	defer stop()
@@ -101,33 +94,38 @@ func (s *Set) Run(ctx context.Context, value string, work func(ctx context.Conte
 // A runner is the state of one call of Run.
 type runner struct {
 	*Set
+	id            bridge.RunID
 	work          func(context.Context, int, *coordinator.Lease) error
 	process       bridge.Admin
 	rosterOpts    []coordinator.AcquireOption
 	partitionOpts []coordinator.AcquireOption
 
-	workers        sync.WaitGroup // the calls of keep
-	errorLogs      *rate.Limiter
-	unloggedErrors atomic.Uint64
-
-	// refusedSince is when a run of ErrLimitExceeded without any new lease began, or zero.
-	refusedSince time.Time
+	workers          sync.WaitGroup // the calls of keep
+	errors, warnings *limitedLog
+	gauges           *bridge.Run
+	reportedShare    int // this call's part of gauges.Share
 }
 
-// run joins the roster, and joins it again whenever its lease there is lost. It returns when ctx is
-// done or after a permanent error. All work has then been canceled.
+// run joins the roster, and joins it again whenever it had to leave. It returns when ctx is done or
+// after a permanent error. All work has then been canceled.
 func (r *runner) run(ctx context.Context) error {
+	defer r.reportShare(0)
+	r.reportOutside()
+	r.awaitEarlierStarts(ctx)
+
+	var err error
 	backoff := wait.Backoff{Base: minPollInterval, Limit: maxPollInterval}
 	for {
-		entry, err := r.c.Acquire(ctx, r.rosterKey(), r.rosterOpts...)
-		if err == nil {
-			r.refusedSince = time.Time{}
-			err = r.serve(ctx, entry)
-		} else {
-			err = r.permanent(err)
-		}
-		if err != nil {
+		wasRefused := errors.Is(err, coordinator.ErrLimitExceeded)
+		err = r.join(ctx, wasRefused)
+		r.reportOutside()
+		if isPermanent(err) {
 			return err
+		}
+		backoff.Limit = maxPollInterval
+		if errors.Is(err, coordinator.ErrLimitExceeded) {
+			r.errors.log("cannot be on the roster, so this process has no partitions", "key", r.rosterKey(), "cause", err)
+			backoff.Limit = maxRefusedInterval
 		}
 		if !wait.Sleep(ctx, backoff.Next()) {
 			return ctx.Err()
@@ -135,24 +133,45 @@ func (r *runner) run(ctx context.Context) error {
 	}
 }
 
-// permanent returns err, or nil if the call that failed with it should be repeated.
-func (r *runner) permanent(err error) error {
-	if errors.Is(err, coordinator.ErrLimitExceeded) {
-		r.refusedSince = cmp.Or(r.refusedSince, time.Now())
-		if time.Since(r.refusedSince) < maxRefusal {
-			return nil
+// join joins the roster, and works on this process's share until it must leave.
+//
+// Suppose that the tenant's quota of watches is full. A process joins, the others stop work to make
+// room, its watch is refused, and it leaves. That must not happen at each attempt. So after a
+// refusal, the process first tries the watch from outside.
+func (r *runner) join(ctx context.Context, wasRefused bool) error {
+	if wasRefused {
+		trial, cancel := context.WithTimeout(ctx, watchTrial)
+		defer cancel()
+		for _, err := range r.c.Watch(trial, r.rosterKey()) {
+			if errors.Is(err, coordinator.ErrLimitExceeded) {
+				return err
+			}
 		}
+	}
+	entry, err := r.c.Acquire(ctx, r.rosterKey(), r.rosterOpts...)
+	if err != nil {
 		return err
 	}
-	r.refusedSince = time.Time{}
+	return r.serve(ctx, entry)
+}
+
+// reportShare sets the share with which the metrics compare the partitions that are worked on.
+func (r *runner) reportShare(share int) {
+	r.gauges.Share.Add(int64(share - r.reportedShare))
+	r.reportedShare = share
+}
+
+// reportOutside reports that the process is not on the roster. It keeps its last share, or at least
+// one. Otherwise the metrics would show nothing if no process could join.
+func (r *runner) reportOutside() { r.reportShare(max(r.reportedShare, 1)) }
+
+// isPermanent reports whether err is an error that another attempt would not cure.
+func isPermanent(err error) bool {
 	temporary := []error{
-		coordinator.ErrUnavailable, coordinator.ErrLeaseLost, coordinator.ErrRevoked,
+		coordinator.ErrUnavailable, coordinator.ErrLimitExceeded, coordinator.ErrLeaseLost, coordinator.ErrRevoked,
 		context.DeadlineExceeded, // from WithWaitTimeout
 	}
-	if slices.ContainsFunc(temporary, func(target error) bool { return errors.Is(err, target) }) {
-		return nil
-	}
-	return err
+	return err != nil && !slices.ContainsFunc(temporary, func(target error) bool { return errors.Is(err, target) })
 }
 
 // serve works on the share of entry, which is this process's lease on the roster. It returns nil if
@@ -173,7 +192,7 @@ func (r *runner) serve(ctx context.Context, entry *coordinator.Lease) error {
 	group.Go(func() error { return r.balance(ctx, shares) })
 	err := group.Wait()
 	if !entry.Held() {
-		r.logError("lost the roster lease; all partitions stop until it is acquired again", "key", entry.Key(), "cause", entry.Err())
+		r.errors.log("lost the roster lease; all partitions stop until it is acquired again", "key", entry.Key(), "cause", entry.Err())
 		return nil
 	}
 	return err
@@ -195,96 +214,4 @@ func (r *runner) watchShare(ctx context.Context, entry *coordinator.Lease, share
 		}
 	}
 	return nil
-}
-
-// balance stops and takes partitions until this process has the latest of shares, and again
-// whenever that or a claim ends. It reads the partitions' keys only while it has too few.
-func (r *runner) balance(ctx context.Context, shares <-chan int) error {
-	var (
-		claims []*claim // oldest first
-		share  int
-		logged int // the number of claims in the last record
-		poll   <-chan time.Time
-	)
-	claimEnded := make(chan struct{}, 1)
-	backoff := wait.Backoff{Base: minPollInterval, Limit: maxPollInterval}
-	for {
-		select {
-		case share = <-shares:
-			backoff.Reset()
-			poll = nil
-		case <-poll:
-			poll = nil
-		case <-claimEnded:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-		claims = slices.DeleteFunc(claims, (*claim).ended)
-
-		// The newest partitions go first, because their caches are the least valuable.
-		for len(claims) > share {
-			claims[len(claims)-1].stop(errMoved)
-			claims = claims[:len(claims)-1]
-		}
-		if len(claims) < share && poll == nil {
-			taken, err := r.take(ctx, share-len(claims), claims, claimEnded)
-			claims = append(claims, taken...)
-			if len(taken) > 0 {
-				r.refusedSince = time.Time{}
-			}
-			if err := r.permanent(err); err != nil {
-				return err
-			}
-			if errors.Is(err, coordinator.ErrUnavailable) {
-				r.logError("cannot take partitions; they may have no owner", "key", r.rosterKey(), "cause", err)
-			}
-			poll = time.After(backoff.Next())
-		}
-		if len(claims) < share {
-			continue
-		}
-		r.refusedSince = time.Time{}
-		if share != logged {
-			r.c.Logger().Info("partitions rebalanced", "key", r.rosterKey(), "owned", share, "previous", logged, "count", r.count)
-			logged = share
-		}
-	}
-}
-
-// take tries to acquire up to n free partitions that are not among claims, and starts their work.
-// It returns the new claims even if it fails. It signals claimEnded when one of them ends.
-func (r *runner) take(ctx context.Context, n int, claims []*claim, claimEnded chan<- struct{}) (taken []*claim, err error) {
-	inUse := make([]bool, r.count)
-	for _, c := range claims {
-		inUse[c.partition] = true // its key is free for a moment when its work starts again
-	}
-	if err := r.listInUse(ctx, func(p int, _ Owner) { inUse[p] = true }); err != nil {
-		return nil, err
-	}
-	// Other processes are looking at the same free partitions. In a fixed order, all of them would
-	// try the same ones.
-	free := slices.DeleteFunc(rand.Perm(r.count), func(p int) bool { return inUse[p] })
-
-	for batch := range slices.Chunk(free[:min(n, len(free))], maxConcurrentTries) {
-		started := make([]*claim, len(batch))
-		var tries errgroup.Group
-		for i, p := range batch {
-			tries.Go(func() error {
-				lease, err := r.c.TryAcquire(ctx, r.key(p), r.partitionOpts...)
-				if err == nil {
-					started[i] = r.start(ctx, p, lease, claimEnded)
-				}
-				if errors.Is(err, coordinator.ErrLocked) {
-					return nil
-				}
-				return err
-			})
-		}
-		err := tries.Wait()
-		taken = append(taken, slices.DeleteFunc(started, func(c *claim) bool { return c == nil })...)
-		if err != nil {
-			return taken, err
-		}
-	}
-	return taken, nil
 }

@@ -28,12 +28,13 @@ import (
 func TestRun_RandomEvents(t *testing.T) {
 	for _, count := range []int{3, 13, 64} {
 		t.Run(fmt.Sprint(count), func(t *testing.T) {
-			run(t, 1, count, testRandomEvents)
+			policy := harness.NewPolicyFile(t, "")
+			run(t, 1, count, func(f *fixture) { testRandomEvents(f, policy) }, policy.Option())
 		})
 	}
 }
 
-func testRandomEvents(f *fixture) {
+func testRandomEvents(f *fixture, policy harness.PolicyFile) {
 	const maxProcesses = 6
 	random := harness.Rand(f)
 	joined := func(p *process, within time.Duration) {
@@ -51,7 +52,7 @@ func testRandomEvents(f *fixture) {
 			continue
 		}
 		p, owned := f.remove(random.IntN(n))
-		event := []string{"stop", "kill", "cut off"}[random.IntN(3)]
+		event := []string{"stop", "kill", "cut off", "crash loop", "stop at the rate limit"}[random.IntN(5)]
 		f.Log(event, p.ID())
 		within := afterExpiry
 		switch event {
@@ -63,6 +64,21 @@ func testRandomEvents(f *fixture) {
 			p.Kill()
 		case "cut off":
 			f.cluster.Isolate(p.ID())
+		case "crash loop":
+			for range 1 + random.IntN(5) {
+				p = f.crash(p)
+				time.Sleep(time.Duration(random.Int64N(int64(coordinator.DefaultTTL))))
+				require.GreaterOrEqual(f, len(f.ownedBy(f.processes...)), (n-1)*(f.count/n), "the others must keep their shares")
+			}
+			f.processes = append(f.processes, p)
+			f.settle(afterExpiry)
+			continue
+		case "stop at the rate limit":
+			policy.Set(f, `"app": {"lock": ["orders/"], "max_rate": 1}`)
+			f.stop(p)
+			p.Close()
+			time.Sleep(time.Duration(random.Int64N(int64(time.Minute))))
+			policy.Set(f, "")
 		}
 		require.Equal(f, owned, f.settle(within), "only the partitions of the process may move")
 		if event == "cut off" {
@@ -411,7 +427,6 @@ func TestRun_Refused(t *testing.T) {
 		"roster":     {policy(`{"lock": ["orders/partition/"]}`), coordinator.ErrPermissionDenied},
 		"list":       {policy(`{"lock": ["orders/roster"]}`), coordinator.ErrPermissionDenied},
 		"partitions": {policy(`{"lock": ["orders/roster"], "read": ["orders/"]}`), coordinator.ErrPermissionDenied},
-		"quota":      {func(_ *testing.T, cfg *member.Config) { cfg.ClientLimits.MaxBytes = 1 << 20 }, coordinator.ErrLimitExceeded},
 		"rate":       {policy(`{"lock": ["orders/"], "max_rate": 200}`), nil},
 	} {
 		t.Run(name, func(t *testing.T) {

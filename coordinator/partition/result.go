@@ -1,0 +1,82 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"fmt"
+)
+
+// Unchanged marks err as the error of a routed call that has changed nothing, in memory or
+// elsewhere, such as a refusal for insufficient funds. If local returns it, the caller gets err,
+// and the partition does not load again. It may be wrapped, but has no effect in a list of errors.
+// Unchanged(nil) is nil.
+//
+// Do not use it for a failed write, which may have been applied.
+func Unchanged(err error) error {
+	if err == nil {
+		return nil
+	}
+	return &unchangedError{err}
+}
+
+type unchangedError struct{ error }
+
+func (e *unchangedError) Unwrap() error { return e.error }
+
+// isUnchanged reports whether err comes from Unchanged. Unlike errors.As, it does not search a list
+// of errors, whose other parts may report a change.
+func isUnchanged(err error) bool {
+	for ; err != nil; err = errors.Unwrap(err) {
+		if _, ok := err.(*unchangedError); ok {
+			return true
+		}
+	}
+	return false
+}
+
+// resultOf returns the error of a routed call, given those of local and of the lease.
+func resultOf(err, leaseErr error) error {
+	if unchanged, ok := err.(*unchangedError); ok {
+		err = unchanged.error
+	}
+	if errors.Is(err, ErrNotOwner) || errors.Is(err, ErrNoOwner) {
+		err = &ranError{err}
+	}
+	switch {
+	case leaseErr == nil:
+		return err
+	case err == nil:
+		return fmt.Errorf("partition: the call ran, but its lease has ended: %w", leaseErr)
+	}
+	return fmt.Errorf("partition: the call ran, but its lease has ended: %w: %w", leaseErr, err)
+}
+
+// A ranError is the error of a call that has run. It matches everything that its error matches,
+// except the two errors that would invite a second run.
+type ranError struct{ error }
+
+func (e *ranError) Is(target error) bool {
+	return target != ErrNotOwner && target != ErrNoOwner && errors.Is(e.error, target)
+}
+
+func (e *ranError) As(target any) bool { return errors.As(e.error, target) }
+
+// A callContext is the context of local. It has the caller's values, but not its cancellation.
+// Otherwise any caller that disconnects could interrupt a write, and make the partition load again.
+type callContext struct {
+	context.Context                 // server.calls
+	values          context.Context // from context.WithoutCancel
+}
+
+// callKey is the key of a value that only a callContext has.
+type callKey struct{}
+
+func (c *callContext) Value(key any) any {
+	if key == (callKey{}) {
+		return c
+	}
+	if value := c.values.Value(key); value != nil {
+		return value
+	}
+	return c.Context.Value(key) // context.Cause finds its value here
+}
