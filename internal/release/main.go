@@ -7,6 +7,11 @@
 //	go run -C internal/release . tag VERSION    commit and tag a release
 //	go run -C internal/release . rehearse DIR   release a copy of the working tree to a module proxy in DIR
 //
+// The latest release is the highest version in the history of HEAD that has a tag, or whose heading
+// in the changelog names its commit. The api command lists the changes that
+// golang.org/x/exp/apidiff finds, which ignores struct tags. It fails after an incompatible change,
+// unless the changelog's newest heading announces a new minor version.
+//
 // It is a separate module so that users do not inherit its dependencies.
 package main
 
