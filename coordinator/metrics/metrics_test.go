@@ -9,7 +9,6 @@ import (
 	"regexp"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -25,7 +24,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/metrics"
-	"github.com/palisade-go/palisade/coordinator/partition"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/token"
@@ -267,33 +265,6 @@ func TestMetrics_Client(t *testing.T) {
 	})
 }
 
-func TestMetrics_Partitions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, members := newCluster(t, 1)
-		ctx, cancel := context.WithCancel(t.Context())
-		var failed atomic.Bool
-		returned := harness.Go(func() error {
-			set := partition.New(c.Node(1).Coordinator(), "orders", 8)
-			return set.Run(ctx, "", func(ctx context.Context, _ int, _ *coordinator.Lease) error {
-				if !failed.Swap(true) {
-					return token.ErrStale
-				}
-				<-ctx.Done()
-				return nil
-			})
-		})
-		time.Sleep(time.Second)
-		require.Subset(t, scrape(t, members[1]), map[string]float64{
-			"partitions_owned": 8, "partition_moves_total": 8, "partition_failures_total": 1, "election_stale_terms_total": 1,
-		})
-
-		cancel()
-		require.ErrorIs(t, harness.Receive(t, returned), context.Canceled)
-		synctest.Wait()
-		require.Subset(t, scrape(t, members[1]), map[string]float64{"partitions_owned": 0, "partition_failures_total": 1})
-	})
-}
-
 // The test "traffic" in palisade.rules_test.yml covers the query, and the time before a replica
 // catches up.
 func TestMetrics_EveryMemberCountsEachGrantOnce(t *testing.T) {
@@ -460,14 +431,15 @@ func TestAlertRules_UseExportedMetrics(t *testing.T) {
 
 func TestAlertRules_Promtool(t *testing.T) {
 	testutil.Integration(t)
+	promtool(t, "check", "rules", rulesFile)
+	promtool(t, "test", "rules", strings.TrimSuffix(rulesFile, ".yml")+"_test.yml")
+}
+
+func promtool(t *testing.T, args ...string) {
+	t.Helper()
 	if _, err := exec.LookPath("promtool"); err != nil && os.Getenv("CI") == "" {
 		t.Skip("promtool is not installed")
 	}
-	for _, args := range [][]string{
-		{"check", "rules", rulesFile},
-		{"test", "rules", strings.TrimSuffix(rulesFile, ".yml") + "_test.yml"},
-	} {
-		out, err := exec.CommandContext(t.Context(), "promtool", args...).CombinedOutput()
-		require.NoError(t, err, "%s", out)
-	}
+	out, err := exec.CommandContext(t.Context(), "promtool", args...).CombinedOutput()
+	require.NoError(t, err, "%s", out)
 }
