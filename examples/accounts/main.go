@@ -1,0 +1,113 @@
+// Command accounts is an HTTP service that keeps balances in memory, and writes them through to
+// PostgreSQL. Every process accepts every request, and routes it to the owner of its account.
+//
+// It has no flags, and reads these variables:
+//
+//	DATABASE_URL  the PostgreSQL database
+//	API_ADDR      the address to listen on, which the other processes must be able to reach
+//	              (default localhost:8000)
+//
+// The PALISADE_ variables make it a member or a client; see member.OpenOrConnect.
+package main
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	_ "github.com/jackc/pgx/v5/stdlib" // registers the "pgx" driver
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
+)
+
+const (
+	setName        = "accounts"
+	partitionCount = 64
+	maxConnections = 20
+
+	readTimeout = 5 * time.Second // to receive a request
+	// routeTimeout limits the wait for an owner. It exceeds the TTL, to outlast an owner's crash.
+	routeTimeout = 20 * time.Second
+	writeTimeout = 5 * time.Second
+	drainTimeout = readTimeout + routeTimeout + writeTimeout
+	// departureTime is how long the other processes may still forward to one that has left.
+	departureTime = time.Second
+)
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	if err := run(ctx); err != nil && !errors.Is(err, context.Canceled) {
+		slog.Error("service failed", "err", err)
+		os.Exit(1)
+	}
+}
+
+func run(ctx context.Context) error {
+	url := os.Getenv("DATABASE_URL")
+	if url == "" {
+		return errors.New("DATABASE_URL is not set; want a value such as postgres://user:password@host/database")
+	}
+	db, err := sql.Open("pgx", url)
+	if err != nil {
+		return fmt.Errorf("DATABASE_URL: %w", err)
+	}
+	defer db.Close()
+	db.SetMaxOpenConns(maxConnections)
+	db.SetMaxIdleConns(maxConnections)
+	s, err := openStore(ctx, db, partitionCount)
+	if err != nil {
+		return err
+	}
+
+	address := cmp.Or(os.Getenv("API_ADDR"), "localhost:8000")
+	listener, err := net.Listen("tcp", address)
+	if err != nil {
+		return fmt.Errorf("API_ADDR: %w", err)
+	}
+	defer listener.Close()
+
+	c, err := member.OpenOrConnect(ctx)
+	if err != nil {
+		return err
+	}
+	// Run closes the Coordinator last, because the requests that are draining need it to route.
+	return c.Run(ctx, func(ctx context.Context, c *coordinator.Coordinator) error {
+		return newService(c, s).serve(ctx, listener, address)
+	})
+}
+
+// serve owns partitions and answers requests until ctx is done. It then stops in an order that
+// fails no request.
+func (s *service) serve(ctx context.Context, listener net.Listener, address string) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	server := &http.Server{Handler: s.handler(), ReadTimeout: readTimeout, IdleTimeout: 2 * idleConnTimeout}
+	defer server.Close()
+	go func() { cancel(server.Serve(listener)) }()
+
+	// 1. Give up the partitions. The server now forwards new requests, and refuses forwarded ones.
+	err := s.set.Run(ctx, address, s.work)
+	if ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+
+	// 2. Go on refusing. If a connection closed under a forwarded call, its sender could not tell
+	// whether the call has run.
+	time.Sleep(departureTime)
+
+	// 3. Finish the requests in progress.
+	draining, stopDraining := context.WithTimeout(context.WithoutCancel(ctx), drainTimeout)
+	defer stopDraining()
+	return errors.Join(err, server.Shutdown(draining))
+}
