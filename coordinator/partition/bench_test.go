@@ -24,6 +24,42 @@ func BenchmarkJoin(b *testing.B) {
 	}
 }
 
+// BenchmarkDoLocal measures an empty call in a process that serves every partition. The count
+// should make no difference.
+func BenchmarkDoLocal(b *testing.B) {
+	for _, count := range []int{64, partition.MaxCount} {
+		b.Run(fmt.Sprint(count), func(b *testing.B) { benchmarkDoLocal(b, count) })
+	}
+}
+
+func benchmarkDoLocal(b *testing.B, count int) {
+	cluster := locktest.New(b, 1)
+	set := partition.New(cluster.Node(1).Coordinator(), "{orders}", count) // all in one group
+	router := partition.NewRouter[*state](set)
+	var running sync.WaitGroup
+	b.Cleanup(running.Wait)
+	var serving atomic.Int64
+	running.Go(func() {
+		_ = set.Run(b.Context(), "", func(ctx context.Context, _ int, lease *coordinator.Lease) error {
+			serving.Add(1)
+			return router.Serve(ctx, lease, nil)
+		})
+	})
+	testutil.Poll(b, "all partitions", func() bool { return serving.Load() == int64(count) })
+
+	keys := make([]string, 1000)
+	for i := range keys {
+		keys[i] = fmt.Sprint("account/", i)
+	}
+	forward := func(context.Context, partition.Owner) error { return partition.ErrNotOwner }
+	b.ReportAllocs()
+	for i := 0; b.Loop(); i++ {
+		if err := router.Do(b.Context(), keys[i%len(keys)], doNothing, forward); err != nil {
+			b.Fatal(err)
+		}
+	}
+}
+
 func benchmarkJoin(b *testing.B, count int) {
 	cluster := locktest.New(b, 1)
 	var running sync.WaitGroup

@@ -2,23 +2,56 @@ package partition_test
 
 import (
 	"context"
+	"database/sql"
 	"fmt"
 	"log"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/partition"
+	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
+// These stand for the rest of the program.
 var (
-	ctx context.Context          // ends when the process should stop
-	c   *coordinator.Coordinator // from member.Open or coordinator.Connect
+	ctx   context.Context          // ends when the process should stop
+	c     *coordinator.Coordinator // from member.Open or coordinator.Connect
+	fence *sqlfence.Guard[*sql.Tx]
+
+	nextItem     func(ctx context.Context, p int) (Item, error)
+	deliver      func(context.Context, Item) error
+	savePosition func(context.Context, *coordinator.Lease, Item) error
+
+	load func(ctx context.Context, p int, lease *coordinator.Lease) (*Ledger, error)
+	send func(ctx context.Context, address string, request Request) error
+)
+
+type (
+	Item    struct{}
+	Request struct{ Account string }
+	Ledger  struct {
+		Deposit func(context.Context, Request) error
+	}
 )
 
 func ExampleSet_Run() {
 	set := partition.New(c, "orders", 64) // also takes acquire options, such as WithTTL
 	err := set.Run(ctx, "10.0.0.1:8080", func(ctx context.Context, p int, lease *coordinator.Lease) error {
-		// Work on partition p until ctx is done, and fence every write with the lease.
-		<-ctx.Done()
+		if err := fence.Accept(ctx, lease); err != nil { // raise the fence before reading
+			return err
+		}
+		for ctx.Err() == nil {
+			item, err := nextItem(ctx, p) // waits for the item after the saved position
+			if err != nil {
+				return err
+			}
+			// A move cancels ctx, but only a loss cancels the lease's context.
+			if err := deliver(lease.Context(), item); err != nil {
+				return err
+			}
+			if err := savePosition(lease.Context(), lease, item); err != nil { // a fenced write
+				return err
+			}
+		}
 		return nil
 	})
 	if ctx.Err() == nil {
@@ -28,15 +61,40 @@ func ExampleSet_Run() {
 
 func ExampleSet_Owner() {
 	set := partition.New(c, "orders", 64)
-	route := func() error {
-		owner, err := set.Owner(ctx, set.Of("customer/42"))
-		if err != nil {
-			return err // ErrNoOwner while the partition moves: try again shortly
-		}
-		fmt.Println("forward to", owner.Value)
-		return nil
+	owner, err := set.Owner(ctx, set.Of("customer/42"))
+	if err != nil {
+		log.Print(err) // ErrNoOwner while the partition moves
+		return
 	}
-	if err := route(); err != nil {
+	fmt.Println("the owner is", owner.Value)
+}
+
+func ExampleRouter() {
+	set := partition.New(c, "accounts", 64)
+	router := partition.NewRouter[*Ledger](set) // keep one for each set
+
+	// In every process that owns partitions. One that only routes needs no Run.
+	go func() {
+		err := set.Run(ctx, "10.0.0.1:8080", func(ctx context.Context, p int, lease *coordinator.Lease) error {
+			ledger, err := load(ctx, p, lease) // raises the fence, reads, and keeps the lease for writes
+			if err != nil {
+				return err
+			}
+			return router.Serve(ctx, lease, ledger)
+		})
 		log.Print(err)
-	}
+	}()
+
+	request := Request{Account: "account/42"}
+	local := func(ctx context.Context, ledger *Ledger) error { return ledger.Deposit(ctx, request) }
+	forward := func(ctx context.Context, owner partition.Owner) error { return send(ctx, owner.Value, request) }
+	var err error
+
+	// Where a request arrives:
+	err = router.Do(ctx, request.Account, local, forward)
+	log.Print(err)
+
+	// Where a forwarded request arrives. ErrNotOwner means that it must go elsewhere.
+	err = router.DoLocal(ctx, request.Account, local)
+	log.Print(err)
 }
