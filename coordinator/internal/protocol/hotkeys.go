@@ -150,8 +150,12 @@ func (h *HotKeyTracker) Keys(at time.Time) []HotKey {
 	return slices.Concat(h.current.keys(), h.previous.keys())
 }
 
-// Hottest sums keys by name, and returns the first n. Those that were busy most often come first,
-// and among equals those with the most weight.
+// Hottest sums keys by name, and returns the hottest n. Those that were busy most often come first,
+// and among equals those with the most weight. One busy use counts as none, because among thousands
+// of rarely used keys, each of the latest has that.
+//
+// The result always includes the n/2 keys with the most weight. Otherwise many keys that were each
+// busy a few times would displace one that has most of the load.
 func Hottest(keys []HotKey, n int) []HotKey {
 	sums := map[string]HotKey{}
 	for _, k := range keys {
@@ -159,8 +163,16 @@ func Hottest(keys []HotKey, n int) []HotKey {
 		k.Busy += sums[k.Name].Busy
 		sums[k.Name] = k
 	}
-	sorted := slices.SortedFunc(maps.Values(sums), func(a, b HotKey) int {
-		return cmp.Or(cmp.Compare(b.Busy, a.Busy), cmp.Compare(b.Weight, a.Weight), cmp.Compare(a.Name, b.Name))
-	})
-	return sorted[:min(n, len(sorted))]
+	heavier := func(a, b HotKey) int {
+		return cmp.Or(cmp.Compare(b.Weight, a.Weight), cmp.Compare(b.Busy, a.Busy), cmp.Compare(a.Name, b.Name))
+	}
+	busier := func(a, b HotKey) int {
+		return cmp.Or(cmp.Compare(max(b.Busy, 1), max(a.Busy, 1)), heavier(a, b))
+	}
+	sorted := slices.SortedFunc(maps.Values(sums), heavier)
+	others := sorted[min(n/2, len(sorted)):]
+	slices.SortFunc(others, busier)
+	hottest := sorted[:min(n, len(sorted))]
+	slices.SortFunc(hottest, busier)
+	return hottest
 }

@@ -104,6 +104,22 @@ func TestHotKeyTracker_KeepsContendedKeyAmongFreeOnes(t *testing.T) {
 	require.Equal(t, []HotKey{{Name: "contended", Busy: waits}}, Hottest(h.Keys(start), 1))
 }
 
+func TestHottest_KeepsHeavyKeyAmongBusyOnes(t *testing.T) {
+	const shown, requests, rareKeys = 20, 100_000, 10_000
+	for busyUses, wantPosition := range map[int]int{1: 0, 3: shown - 1} {
+		h := NewHotKeyTracker()
+		for range requests {
+			h.Add(start, "heavy", 1, false)
+		}
+		for i := range rareKeys * busyUses {
+			h.Add(start, fmt.Sprint(i/busyUses), 1, true)
+		}
+		hottest := Hottest(h.Keys(start), shown)
+		require.Len(t, hottest, shown)
+		require.Equal(t, HotKey{Name: "heavy", Weight: requests}, hottest[wantPosition], "%d busy uses", busyUses)
+	}
+}
+
 func TestHotKeyTracker_OutOfOrderEvent(t *testing.T) {
 	for _, older := range []time.Duration{time.Microsecond, HotKeyPeriod - 1} {
 		h := NewHotKeyTracker()
