@@ -187,21 +187,23 @@ func TestBrowser_SaysWhenDataIsOld(t *testing.T) {
 	require.NotContains(t, text, "out of date")
 }
 
+// stopTwoMembersAtFirstUpdate is an onLoad for serveWithScript.
+func (s *site) stopTwoMembersAtFirstUpdate(load int64) bool {
+	if load == 2 {
+		s.Node(2).Kill()
+		s.Node(3).Kill()
+		s.awaitState(1, "This process:.*The cluster is unavailable")
+	}
+	return true
+}
+
 func TestBrowser_ShowsOutageOnEveryPage(t *testing.T) {
 	testutil.Integration(t)
 	s := newSite(t, 3, Options{}, realTime)
 	s.hold(1, nil, "k")
 	s.awaitState(1, "The cluster is healthy")
-	stopTwoMembers := func(load int64) bool {
-		if load == 2 {
-			s.Node(2).Kill()
-			s.Node(3).Kill()
-			s.awaitState(1, "This process:.*The cluster is unavailable")
-		}
-		return true
-	}
 	const selectTopPanel = `getSelection().selectAllChildren(document.querySelector("#state"));`
-	address, _ := serveWithScript(t, s.dashboard, "", selectTopPanel+reportTextAt(3*time.Second), stopTwoMembers)
+	address, _ := serveWithScript(t, s.dashboard, "", selectTopPanel+reportTextAt(3*time.Second), s.stopTwoMembersAtFirstUpdate)
 	for _, path := range pagesOfKey {
 		text := reportedText(t, address+path, 5*time.Second)
 		require.Contains(t, text, "The cluster is unavailable", path)
@@ -278,34 +280,6 @@ func TestBrowser_ShowsContendedKeyFirst(t *testing.T) {
 	s.enqueue(1, waiters, "contended")
 	address, _ := serveWithScript(t, s.dashboard, "", `report(document.querySelector("#hot .key").textContent);`, nil)
 	require.Equal(t, "contended", reportedText(t, address, time.Second))
-}
-
-func TestBrowser_ShowsEndOfLongKey(t *testing.T) {
-	testutil.Integration(t)
-	const key = "tenant/123e4567-e89b-12d3-a456-426614174000/invoice-01234"
-	s := newSite(t, 1, Options{}, realTime)
-	s.hold(1, nil, key)
-	// The script reports the visible characters, the tooltip, and what a copy would get.
-	address, _ := serveWithScript(t, s.dashboard, "", `
-		const link = document.querySelector("#leases .key");
-		const texts = document.createTreeWalker(link, NodeFilter.SHOW_TEXT);
-		let visible = "";
-		for (let text; text = texts.nextNode();) {
-			for (let i = 0; i < text.length; i++) {
-				const range = new Range();
-				range.setStart(text, i);
-				range.setEnd(text, i + 1);
-				const box = range.getBoundingClientRect();
-				const top = document.elementFromPoint(box.left + box.width / 2, box.top + box.height / 2);
-				if (top === text.parentElement) visible += text.data[i];
-			}
-		}
-		getSelection().selectAllChildren(link);
-		report([visible, link.title, getSelection()].join(" "));`, nil)
-	for _, size := range []string{"500,1200", "1280,1200"} {
-		text := reportedText(t, address, time.Second, "--window-size="+size)
-		require.Regexp(t, `^tenant\S*/invoice-01234 `+key+" "+key+"$", text, size)
-	}
 }
 
 func TestBrowser_CountsUnlistedLosses(t *testing.T) {

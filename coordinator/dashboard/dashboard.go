@@ -21,6 +21,7 @@
 // [coordinator.Coordinator.Live]. A member adds what keeps its replicas from voting, and the
 // diagnosis of palisadectl status, from its own view of the cluster. Pages update every
 // two seconds. When the last update is over five seconds old, its time and age replace those lines.
+// That warning, and a summary of any outage, stay visible when the page is scrolled.
 //
 // The pages and their JSON show keys and request IDs, so outside development mode nobody gets
 // them until [Options.Authorize] is set.
@@ -29,7 +30,7 @@
 //
 //	/      /json       overview; accepts sort (age, waiters, expiry, key), page and range (1m, 10m, 1h)
 //	/key   /json/key   one key, named by ?key= or ?hex=; accepts page and linearizable
-//	/find  /json/find  up to 100 keys that start with prefix and contain q; both are optional
+//	/find  /json/find  keys that start with prefix and contain q, in any case; both are optional
 //
 // In JSON, durations are in seconds. Tokens are strings because they can exceed
 // the precision of JavaScript numbers.
@@ -43,9 +44,10 @@
 //
 // While the overview is being viewed, all keys are scanned at most once every two
 // seconds, and viewers share the result. During a slow scan they see the previous
-// one. A search lists the keys that start with q, and then looks for q in the first
-// 50,000 keys. It says if that leaves keys out. A key's page reads at most the first
-// 10,000 waiters.
+// one. A search lists up to 70,000 keys that start with q, and then looks for q in the
+// first 50,000 others, for at most two seconds in all. It shows 100 matches and counts
+// all of them by holder. It says if it has left keys out. A key's page reads at most
+// the first 10,000 waiters.
 package dashboard
 
 import (
@@ -216,6 +218,7 @@ func (d *Dashboard) serveSearch(w http.ResponseWriter, r *http.Request, query ur
 	result, err := d.search(r.Context(), query.Get("prefix"), query.Get("q"))
 	status := http.StatusOK
 	switch {
+	case result.Matches > 0: // result.Incomplete describes any error
 	case err != nil && asJSON:
 		serveUnavailable(w, err)
 		return

@@ -253,7 +253,7 @@ func TestKeyRow_State(t *testing.T) {
 		if k.Holders, k.Delayed = tt.holders, tt.delayed; len(k.Holders) > 0 {
 			k.Holder = &k.Holders[0]
 		}
-		row := New(Options{}).key(k, noon)
+		row := rowBuilder{}.key(k, noon)
 		require.Equal(t, tt.state, row.State, i)
 		require.Contains(t, row.Explanation, tt.explanation, i)
 		require.Equal(t, row.Held, row.Explanation == "", i)
@@ -262,7 +262,7 @@ func TestKeyRow_State(t *testing.T) {
 }
 
 func TestKeyRow_UnconfirmedAfterTTL(t *testing.T) {
-	row := New(Options{}).key(coordinator.KeyInfo{Holder: &coordinator.Holder{}, TTL: time.Second}, noon)
+	row := rowBuilder{}.key(coordinator.KeyInfo{Holder: &coordinator.Holder{}, TTL: time.Second}, noon)
 	require.Equal(t, "unconfirmed", row.State)
 	require.Equal(t, "unconfirmed", row.LeaseState)
 	require.False(t, row.Held)
@@ -520,6 +520,64 @@ func TestDashboard_Search(t *testing.T) {
 	})
 }
 
+func TestDashboard_SearchOnDistantClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// At this distance, the scan of the other keys takes longer than readTimeout.
+		const delay, otherKeys = 300 * time.Millisecond, 3000
+		s := newSite(t, 1, Options{})
+		s.fill(otherKeys)
+		s.hold(1, nil, "whole-key")
+		client := s.AddClient()
+		require.NoError(t, client.WaitAvailable(testContext(t)))
+		s.Delay(client.ID(), 1, delay, delay)
+
+		status, _, body := get(dashboardOf(client.Coordinator()), "json/find?q=whole-key")
+		require.Equal(t, http.StatusOK, status, body)
+		var result searchResult
+		require.NoError(t, json.Unmarshal([]byte(body), &result))
+		require.Len(t, result.Keys, 1)
+		require.Contains(t, result.Incomplete, "did not answer within")
+	})
+}
+
+// sameName gives every member the name that it would have by default on a machine named vm.
+var sameName = locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Name = "vm" })
+
+func TestDashboard_LabelsMembersWithSameName(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{}, sameName)
+		s.hold(2, nil, "k")
+		s.enqueue(3, 1, "k", s.KeyIn(s.Group("k"), "reserved"))
+		client := s.AddClient()
+		require.NoError(t, client.WaitAvailable(testContext(t)))
+		holder, waiter := coordinator.Process{Node: 2, Instance: "vm"}, coordinator.Process{Node: 3, Instance: "vm"}
+		former := coordinator.Process{Node: 9, Instance: "vm"}
+		cycle := []coordinator.DeadlockWait{{Process: holder}, {Process: waiter}, {Process: former}}
+		for _, d := range []*Dashboard{s.dashboard, dashboardOf(client.Coordinator())} {
+			d.Observe(&coordinator.StateEvent{To: coordinator.StateFailed, Err: &coordinator.DeadlockError{Cycle: cycle}})
+			for _, tt := range []struct{ path, section, want string }{
+				{"", "members", ">vm#2<"},
+				{"", "queues", ">vm#2<.*>vm#3<.*request of vm#3 "},
+				{"", "leases", ">vm#2<"},
+				{"", "deadlocks", ">vm#2<.*>vm#3<.*>vm#9<"},
+				{"key?key=k", "leases", ">vm#2<"},
+				{"key?key=k", "queue", ">vm#3<"},
+				{"find?q=k", "holders", ">vm#2<"},
+				{"find?q=k", "matches", ">vm#2<"},
+			} {
+				_, _, page := get(d, tt.path)
+				require.Regexp(t, "(?s)"+tt.want, section(page, tt.section), tt)
+				require.NotContains(t, page, ">vm<", tt)
+			}
+		}
+
+		s.Node(3).Kill()
+		s.awaitState(1, "The cluster is degraded")
+		_, _, page := get(s.dashboard, "")
+		require.Contains(t, page, "Last error of vm#3:")
+	})
+}
+
 func TestDashboard_EscapesKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		every := make([]byte, 256)
@@ -571,7 +629,7 @@ func TestDashboard_LostLease(t *testing.T) {
 		_, _, html := get(s.dashboard, "")
 		require.Contains(t, html, "no renewal was confirmed in time")
 		for _, id := range []string{"losses", "hot"} {
-			require.Contains(t, section(html, id), `<a class="key" href="key?hex=`+hex.EncodeToString([]byte("lost"))+`" title="lost">lost</a>`, id)
+			require.Contains(t, section(html, id), `href="key?hex=`+hex.EncodeToString([]byte("lost"))+`">lost</a>`, id)
 		}
 	})
 }

@@ -10,6 +10,7 @@ const ageCheckMs = 250;
 const statusText = document.getElementById("live");
 const pause = document.getElementById("pause");
 const health = document.getElementById("health");
+const outage = document.getElementById("outage");
 const outdated = document.getElementById("outdated");
 const outdatedAge = document.getElementById("outdated-age");
 
@@ -44,6 +45,7 @@ function showAge() {
   const age = ageMs();
   const stale = age > staleAfterMs;
   health.hidden = stale;
+  outage.hidden = stale;
   outdated.hidden = !stale;
   if (stale) {
     const cause = paused ? "Updates are paused." : failure;
@@ -51,40 +53,61 @@ function showAge() {
   }
 }
 
-// Updates the health lines, even if the user has selected them. An unchanged line is
+// Updates the lines of current, even if the user has selected them. An unchanged line is
 // neither replaced nor moved, because a screen reader announces every inserted alert.
-function updateHealth(next) {
+function updateLines(current, next) {
   const lines = Array.from(next.children);
-  for (const old of Array.from(health.children)) {
+  for (const old of Array.from(current.children)) {
     if (!lines.some((line) => line.isEqualNode(old))) {
       old.remove();
     }
   }
   lines.forEach((line, i) => {
-    const old = health.children[i] ?? null;
+    const old = current.children[i] ?? null;
     if (!line.isEqualNode(old)) {
-      health.insertBefore(line, old);
+      current.insertBefore(line, old);
     }
   });
-  while (health.children.length > lines.length) {
-    health.lastElementChild.remove();
+  while (current.children.length > lines.length) {
+    current.lastElementChild.remove();
   }
 }
 
-// Reports whether replacing element would lose the user's focus or selection.
-function inUse(element) {
+// Reports whether replacing element would lose the user's selection.
+function isSelected(element) {
   const selection = document.getSelection();
-  return element.contains(document.activeElement) && !document.activeElement.matches("body, summary") ||
-    selection && !selection.isCollapsed && element.contains(selection.anchorNode);
+  return selection && !selection.isCollapsed && element.contains(selection.anchorNode);
 }
 
-// Replaces the contents of a section. If the section is in use, it is marked with the
-// time of its data instead.
+// Returns a function that gives the focus back after the contents of section have been
+// replaced. It goes to the link with the same address, or to the same kind of element. If
+// there is none, it goes to the section, so that Tab does not start again from the top.
+function saveFocus(section) {
+  const focused = document.activeElement;
+  if (focused === section || !section.contains(focused)) {
+    return () => {};
+  }
+  const findAlike = () => Array.from(section.getElementsByTagName(focused.tagName))
+    .filter((other) => other.className === focused.className && other.href === focused.href);
+  const position = findAlike().indexOf(focused);
+  return () => {
+    const alike = findAlike();
+    let target = alike[position] ?? alike.at(-1);
+    if (!target) {
+      section.tabIndex = -1;
+      target = section;
+    }
+    target.focus({ preventScroll: true });
+  };
+}
+
+// Replaces the contents of a section. If the user has selected text in it, it is marked
+// with the time of its data instead.
 function updateSection(old, next) {
   const help = old.querySelector("details");
   next?.querySelector("details")?.toggleAttribute("open", Boolean(help?.open));
   if (next && old.innerHTML !== next.innerHTML) {
-    if (inUse(old)) {
+    if (isSelected(old)) {
       old.dataset.held ||= lastUpdate.asOf; // displayed by style.css
       return;
     }
@@ -93,11 +116,9 @@ function updateSection(old, next) {
     if (old.matches("#queues, #leases")) {
       old.style.minHeight = old.offsetHeight + "px"; // keeps the sections below from jumping
     }
-    const helpFocused = help?.contains(document.activeElement);
+    const restoreFocus = saveFocus(old);
     old.innerHTML = next.innerHTML;
-    if (helpFocused) {
-      old.querySelector("summary")?.focus({ preventScroll: true });
-    }
+    restoreFocus();
     old.querySelectorAll(".scroll").forEach((list, i) => {
       [list.scrollLeft, list.scrollTop] = at[i] || [0, 0];
     });
@@ -116,7 +137,13 @@ async function refresh() {
     if (!asOf) {
       throw new Error("HTTP status " + response.status);
     }
-    updateHealth(fresh.getElementById("health"));
+    // A link that is replaced between the press and the release of a button gets no click.
+    // The update is dropped as a whole, so the page's age keeps growing while a press lasts.
+    if (document.querySelector("[data-live] a:active")) {
+      return;
+    }
+    updateLines(health, fresh.getElementById("health"));
+    updateLines(outage, fresh.getElementById("outage"));
     for (const old of document.querySelectorAll("[data-live]")) {
       updateSection(old, fresh.getElementById(old.id));
     }

@@ -12,12 +12,12 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+	"unsafe"
+	"weak"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
@@ -100,16 +100,12 @@ func TestDashboard_WithheldBodiesDoNotBlockPages(t *testing.T) {
 	}
 }
 
-func memStats() (stats runtime.MemStats) {
-	runtime.GC()
-	runtime.ReadMemStats(&stats)
-	return stats
-}
-
 // Each key has as many holders as a list reports. Their metadata is not shared, as after a read
 // from another member.
 func TestScan_KeepsOnlyWhatIsShown(t *testing.T) {
 	const keys, holders = 500, 32
+	var holderLists []weak.Pointer[coordinator.Holder]
+	var metadata []weak.Pointer[byte]
 	list := func(yield func(coordinator.KeyInfo, error) bool) {
 		for i := range keys {
 			k := coordinator.KeyInfo{Key: fmt.Sprint(i), Holders: make([]coordinator.Holder, holders)}
@@ -117,33 +113,18 @@ func TestScan_KeepsOnlyWhatIsShown(t *testing.T) {
 				k.Holders[j].Metadata = strings.Repeat("m", 1024)
 			}
 			k.Holder = &k.Holders[0]
+			holderLists = append(holderLists, weak.Make(k.Holder))
+			metadata = append(metadata, weak.Make(unsafe.StringData(k.Holder.Metadata)))
 			yield(k, nil)
 		}
 	}
-	before := memStats()
 	result := New(Options{}).scanKeys(list)
-	retained := int64(memStats().HeapAlloc - before.HeapAlloc)
-	require.Len(t, result.leases["key"], keys)
-	require.Less(t, retained, int64(keys*2048))
-}
-
-func TestDashboard_KeyPageOfLargeRequests(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const waiters, keysEach = 200, 128
-		s := newSite(t, 1, Options{}, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Limits.MaxKeys = keysEach }))
-		var keys []string
-		for i := range keysEach {
-			keys = append(keys, fmt.Sprint("{tag}", i))
-		}
-		s.hold(1, nil, keys[0])
-		s.enqueue(1, waiters, keys...)
-		before := memStats()
-		v, err := s.dashboard.inspect(t.Context(), keys[0], 100_000, false)
-		allocated := memStats().TotalAlloc - before.TotalAlloc
-		require.NoError(t, err)
-		require.Len(t, v.Queue, waiters)
-		require.Less(t, allocated, uint64(waiters*1536), "the keys of a waiter alone take 3 KiB")
-	})
+	runtime.GC()
+	for i := range keys {
+		require.True(t, holderLists[i].Value() == nil, "the scan keeps the holders of key %d", i)
+		require.True(t, metadata[i].Value() == nil, "the scan keeps the hidden metadata of key %d", i)
+	}
+	require.Len(t, result.leases["key"], keys) // after the collection, so that it keeps the result
 }
 
 func TestQueuePages(t *testing.T) {

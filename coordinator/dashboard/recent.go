@@ -3,6 +3,7 @@ package dashboard
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -20,7 +21,7 @@ const (
 type recent struct {
 	hotKeys   *protocol.HotKeyTracker // weighted by wait time; shown if the process has no replica
 	trends    trends
-	deadlocks ring[deadlockRow]
+	deadlocks ring[deadlock]
 	losses    ring[lossRow]
 	events    ring[eventRow]
 	results   map[string]uint64
@@ -30,7 +31,7 @@ type recent struct {
 func newRecent() recent {
 	r := recent{
 		hotKeys: protocol.NewHotKeyTracker(), trends: newTrends(), results: map[string]uint64{},
-		deadlocks: newRing[deadlockRow](maxDeadlocks), losses: newRing[lossRow](maxLosses), events: newRing[eventRow](maxEvents),
+		deadlocks: newRing[deadlock](maxDeadlocks), losses: newRing[lossRow](maxLosses), events: newRing[eventRow](maxEvents),
 	}
 	for result := coordinator.ResultOther; result <= coordinator.ResultClosed; result++ {
 		r.results[result.String()] = 0
@@ -86,8 +87,8 @@ func (r *recent) stateChanged(e *coordinator.StateEvent) {
 		for _, key := range e.Keys {
 			r.hotKeys.Add(e.At, key, int64(e.Duration), busy)
 		}
-		if deadlock := (*coordinator.DeadlockError)(nil); errors.As(e.Err, &deadlock) {
-			r.deadlocks.add(newDeadlockRow(e.At, deadlock.Cycle))
+		if refusal := (*coordinator.DeadlockError)(nil); errors.As(e.Err, &refusal) {
+			r.deadlocks.add(newDeadlock(e.At, refusal.Cycle))
 		}
 	case coordinator.StateLost:
 		r.trends.update(e.At, func(s *interval) { s.losses++ })
@@ -98,10 +99,22 @@ func (r *recent) stateChanged(e *coordinator.StateEvent) {
 	}
 }
 
-func newDeadlockRow(at time.Time, cycle []coordinator.DeadlockWait) deadlockRow {
-	row := deadlockRow{At: at.UTC(), Length: len(cycle)}
-	for i, w := range cycle[:min(maxCycle, len(cycle))] {
-		row.Cycle = append(row.Cycle, deadlockStep{w.Process.String(), w.Key, w.Held, cycle[(i+1)%len(cycle)].Process.String()})
+// A deadlock is what is kept of a DeadlockError.
+type deadlock struct {
+	at     time.Time
+	length int
+	waits  []coordinator.DeadlockWait // one more than is shown, which blocks the last of those
+}
+
+func newDeadlock(at time.Time, cycle []coordinator.DeadlockWait) deadlock {
+	return deadlock{at: at.UTC(), length: len(cycle), waits: slices.Clone(cycle[:min(maxCycle+1, len(cycle))])}
+}
+
+func (d deadlock) row(names labels) deadlockRow {
+	row := deadlockRow{At: d.at, Length: d.length}
+	for i, w := range d.waits[:min(maxCycle, d.length)] {
+		blocker := d.waits[(i+1)%d.length]
+		row.Cycle = append(row.Cycle, deadlockStep{names.process(w.Process), w.Key, w.Held, names.process(blocker.Process)})
 	}
 	return row
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
 // templates defines the pages "main", "key" and "find".
@@ -26,8 +27,7 @@ var templates = template.Must(template.New("page.html").Funcs(template.FuncMap{
 		}
 		return names
 	},
-	"count": formatCount, "split": splitKey,
-	"code": markCode, "decrement": func(n int) int { return n - 1 },
+	"count": formatCount, "code": markCode, "decrement": func(n int) int { return n - 1 },
 	"pages": nearbyPages, "percent": percent, "ranges": func() []timeRange { return ranges },
 }).ParseFS(files, "page.html", "help.html"))
 
@@ -38,23 +38,28 @@ func (v overview) Leaderless(keys keyRows) bool {
 	})
 }
 
-// Label returns the admin.Cluster.Label of a node. A client has no admin.Cluster, but knows the
-// names of its peers.
-func (v overview) Label(id coordinator.NodeID) string {
-	i := slices.IndexFunc(v.Peers, func(p peerView) bool { return p.ID == uint64(id) && p.Name != "" })
-	if v.cluster.Size == 0 && i >= 0 {
-		return v.Peers[i].Name
-	}
-	return v.cluster.Label(id)
-}
+// Label returns the label of a node.
+func (v overview) Label(id coordinator.NodeID) string { return v.labels.node(id) }
 
 // Labels joins the labels of the nodes with commas.
 func (v overview) Labels(ids []coordinator.NodeID) string {
-	var labels []string
+	var texts []string
 	for _, id := range ids {
-		labels = append(labels, v.Label(id))
+		texts = append(texts, v.Label(id))
 	}
-	return strings.Join(labels, ", ")
+	return strings.Join(texts, ", ")
+}
+
+// Outage summarizes the health lines if they report an outage or a problem of this process.
+// Otherwise it returns "".
+func (v overview) Outage() string {
+	switch {
+	case v.Diagnosis != nil && (v.Diagnosis.Health == admin.Unavailable || v.Diagnosis.Health == admin.Unsafe):
+		return fmt.Sprintf("The cluster is %v.", v.Diagnosis.Health)
+	case len(v.Node.Problems) > 0:
+		return "This process has a problem."
+	}
+	return ""
 }
 
 // Link returns the overview's URL with one parameter changed.
@@ -106,32 +111,13 @@ func markCode(s string) template.HTML {
 
 var backquoted = regexp.MustCompile("`([^`]+)`")
 
-// quoteIfNeeded returns s as a Go string literal if any of it needs escaping.
+// quoteIfNeeded returns s as a Go string literal if any of it needs escaping, or if it begins or
+// ends with a space, which a page would not show.
 func quoteIfNeeded(s string) string {
-	if q := strconv.Quote(s); q[1:len(q)-1] != s {
+	if q := strconv.Quote(s); q[1:len(q)-1] != s || strings.TrimSpace(s) != s {
 		return q
 	}
 	return s
-}
-
-// keyParts is a key as a table shows it. If the key does not fit, style.css cuts the end of Head
-// and the start of Tail, so both ends of the key stay visible.
-type keyParts struct {
-	Head string
-	Tail string // empty if the key always fits
-}
-
-// shortKeyRunes is the width of a key in a table on a phone. It must agree with style.css.
-const shortKeyRunes = 21
-
-// splitKey quotes a key if needed, and splits a long one after its first third.
-func splitKey(key string) keyParts {
-	runes := []rune(quoteIfNeeded(key))
-	if len(runes) <= shortKeyRunes {
-		return keyParts{Head: string(runes)}
-	}
-	third := (len(runes) + 2) / 3 // rounded up, so that Head, which has the ellipsis, is cut first
-	return keyParts{Head: string(runes[:third]), Tail: string(runes[third:])}
 }
 
 // formatCount formats a count with commas between thousands.

@@ -93,10 +93,10 @@ func isOverdue(k *coordinator.KeyInfo) bool { return k.TTL > 0 && k.Remaining ==
 // keySeq is the result of Coordinator.List.
 type keySeq = iter.Seq2[coordinator.KeyInfo, error]
 
-// listKeys lists the keys that start with prefix. It works without a quorum, because that is when
-// an operator needs the dashboard most.
-func listKeys(ctx context.Context, node *coordinator.Coordinator, prefix string) keySeq {
-	return node.List(ctx, prefix, coordinator.WithStaleRead(), coordinator.WithMaxWaiters(queuePreview))
+// listKeys lists the keys that start with prefix and are greater than after. It works without a
+// quorum, because that is when an operator needs the dashboard most.
+func listKeys(ctx context.Context, node *coordinator.Coordinator, prefix, after string) keySeq {
+	return node.List(ctx, prefix, coordinator.WithStartAfter(after), coordinator.WithStaleRead(), coordinator.WithMaxWaiters(queuePreview))
 }
 
 // scanCache shares one scan of all keys between requests.
@@ -175,6 +175,7 @@ func (d *Dashboard) scanKeys(keys keySeq) *scanResult {
 		heaps[i] = boundedHeap{less: o.less, limit: maxListed}
 	}
 	queues := boundedHeap{less: moreWaiters, limit: queuesShown}
+	rows := d.newRowBuilder()
 	for k, err := range keys {
 		if err != nil {
 			f.err = err
@@ -187,7 +188,7 @@ func (d *Dashboard) scanKeys(keys keySeq) *scanResult {
 				return
 			}
 			if listed == nil {
-				listed = &listedKey{rank: r, row: d.key(k, f.at)}
+				listed = &listedKey{rank: r, row: rows.key(k, f.at)}
 			}
 			h.add(listed)
 		}

@@ -28,7 +28,8 @@ func TestScan_ReportsIteratorError(t *testing.T) {
 	require.Len(t, result.queues, 1)
 
 	var search searchResult
-	err := New(Options{}).findKeys(&search, func(string) keySeq { return keys })
+	s := searcher{result: &search, list: func(_, _ string) keySeq { return keys }}
+	err := s.run()
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
 	require.Len(t, search.Keys, 1)
 	require.NotEmpty(t, search.Incomplete)

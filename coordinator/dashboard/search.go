@@ -1,6 +1,7 @@
 package dashboard
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,15 +9,21 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/palisade-go/palisade/coordinator"
 )
 
+// An open page repeats its search at every update, so the work of a search is bounded.
 const (
-	// maxHits is the maximum number of search results.
+	// maxHits is the number of matching keys that are shown. All of them are counted.
 	maxHits = 100
-	// maxSearched is the number of keys that a search compares with its text. An open page repeats
-	// its search at every update.
+	// maxHoldersShown is the number of holders whose counts are shown.
+	maxHoldersShown = 1000
+	// maxPrefixed is the number of keys that a search lists because they start with its text. It
+	// exceeds partition.MaxCount, so that the partitions of any set can be counted.
+	maxPrefixed = 70_000
+	// maxSearched is the number of other keys that a search compares with its text.
 	maxSearched = 50_000
 )
 
@@ -26,78 +33,166 @@ type searchResult struct {
 	Text   string  `json:"text"`
 	Keys   keyRows `json:"keys"`
 	More   bool    `json:"more"` // more than maxHits keys match
+
+	// The counts cover every match, including those that are not in Keys.
+	Matches      int           `json:"matches"`
+	Holders      []holderCount `json:"holders"`       // most keys first; may be truncated
+	TotalHolders int           `json:"total_holders"` // before Holders was truncated
+	NotHeld      int           `json:"not_held"`      // matches that have only a delay or waiters
+	Unconfirmed  int           `json:"unconfirmed"`   // matches whose holders may have lost them
+	Unlisted     int           `json:"unlisted"`      // leases that Holders omits; see KeyInfo.Unlisted
+
 	// Incomplete says why some keys were not searched, and is empty if all were.
 	Incomplete string `json:"incomplete,omitempty"`
 
 	Health overview `json:"-"` // see Dashboard.health
 }
 
-// search finds the keys that start with prefix and contain text, apart from the spaces around text.
-// If it fails, it also returns the keys that it has found.
+// holderCount is the number of matching keys on which a process has a lease or a detached lock.
+type holderCount struct {
+	Holder string `json:"holder"`
+	Keys   int    `json:"keys"`
+}
+
+// search finds the keys that start with prefix and contain text, apart from its letter case and
+// the spaces around it. If it fails, it also returns the keys that it has found.
 func (d *Dashboard) search(ctx context.Context, prefix, text string) (searchResult, error) {
-	result := searchResult{Prefix: prefix, Text: strings.TrimSpace(text), Keys: keyRows{}}
+	result := searchResult{Prefix: prefix, Text: strings.TrimSpace(text), Keys: keyRows{}, Holders: []holderCount{}}
 	a := d.attached.Load()
 	if a == nil {
 		return result, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	err := d.findKeys(&result, func(prefix string) keySeq { return listKeys(ctx, a.node, prefix) })
-	result.Keys.markLeaderless(leaderlessGroups(a.node))
+	s := searcher{
+		result:     &result,
+		list:       func(prefix, after string) keySeq { return listKeys(ctx, a.node, prefix, after) },
+		rows:       d.newRowBuilder(),
+		leaderless: leaderlessGroups(a.node),
+	}
+	err := s.run()
+	result.Keys.markLeaderless(leaderlessGroups(a.node)) // a group may have lost its leader meanwhile
 	return result, err
 }
 
-// findKeys fills in the result for its Prefix and Text.
+// A searcher fills in a searchResult for its Prefix and Text.
+type searcher struct {
+	result     *searchResult
+	list       func(prefix, after string) keySeq
+	rows       rowBuilder
+	leaderless map[int]bool
+
+	keysByHolder map[coordinator.Process]int
+	searched     int // the number of keys that scan has compared
+}
+
+// run searches each key at most once.
 //
 // The keys that start with the text come first. They can be listed directly, so a whole key is
-// found among any number of keys. Finding the text elsewhere in a key takes a bounded scan.
-func (d *Dashboard) findKeys(result *searchResult, list func(prefix string) keySeq) error {
-	now := time.Now()
-	var found []string
-	add := func(k coordinator.KeyInfo) {
-		switch {
-		case slices.Contains(found, k.Key):
-		case len(found) == maxHits:
-			result.More = true
-		default:
-			found = append(found, k.Key)
-			result.Keys = append(result.Keys, d.key(k, now))
-		}
-	}
+// found among any number of keys. Finding the text elsewhere in a key takes a bounded scan of the
+// keys before and after those.
+func (s *searcher) run() error {
+	s.keysByHolder = map[coordinator.Process]int{}
+	defer s.countHolders()
 
-	if result.Text != "" {
-		for k, err := range list(result.Prefix + unquoteIfQuoted(result.Text)) {
-			// The text may be too long for a prefix, or one that a client's policy denies. The
-			// scan below reports the errors that matter.
-			if err != nil {
-				break
-			}
-			add(k)
-			if result.More {
-				return nil
-			}
-		}
+	first, last, err := s.listPrefixed()
+	if first == "" {
+		// The text may be too long for a prefix, or one that a client's policy denies. The scan
+		// reports the errors that matter.
+		err = s.scan("", "")
+	} else {
+		err = cmp.Or(err, s.scan("", first), s.scan(last, ""))
 	}
+	if err != nil {
+		s.result.Incomplete = describeReadError(err)
+	}
+	return err
+}
 
-	searched := 0
-	for k, err := range list(result.Prefix) {
+// listPrefixed adds the keys that start with the text. It returns the first and the last of them,
+// or empty strings if there are none.
+func (s *searcher) listPrefixed() (first, last string, _ error) {
+	if s.result.Text == "" {
+		return "", "", nil
+	}
+	for k, err := range s.list(s.result.Prefix+unquoteIfQuoted(s.result.Text), "") {
+		if err != nil || s.result.Matches == maxPrefixed { // scan continues after the last key
+			return first, last, err
+		}
+		first = cmp.Or(first, k.Key)
+		last = k.Key
+		s.add(k)
+	}
+	return first, last, nil
+}
+
+// scan adds the keys between after and before that contain the text. An empty bound is no bound.
+func (s *searcher) scan(after, before string) error {
+	text := foldCase(s.result.Text)
+	for k, err := range s.list(s.result.Prefix, after) {
 		if err != nil {
-			result.Incomplete = describeReadError(err)
 			return err
 		}
-		if searched == maxSearched {
-			result.Incomplete = fmt.Sprintf("only the first %s keys were searched; to find a later one, enter its beginning", formatCount(maxSearched))
+		if before != "" && k.Key >= before {
 			break
 		}
-		searched++
-		if strings.Contains(k.Key, result.Text) || strings.Contains(quoteIfNeeded(k.Key), result.Text) {
-			add(k)
-		}
-		if result.More {
+		if s.searched == maxSearched {
+			s.result.Incomplete = fmt.Sprintf("only the first %s keys were searched, and up to %s that start with the text; "+
+				"to find another key, enter its exact beginning", formatCount(maxSearched), formatCount(maxPrefixed))
 			break
+		}
+		s.searched++
+		if strings.Contains(foldCase(k.Key), text) || strings.Contains(foldCase(quoteIfNeeded(k.Key)), text) {
+			s.add(k)
 		}
 	}
 	return nil
+}
+
+// add counts a matching key, and shows it if there is room.
+func (s *searcher) add(k coordinator.KeyInfo) {
+	r := s.result
+	r.Matches++
+	if len(r.Keys) < maxHits {
+		r.Keys = append(r.Keys, s.rows.key(k, time.Now()))
+	} else {
+		r.More = true
+	}
+
+	var holders []coordinator.Process
+	for _, h := range slices.Concat(k.Holders, k.Delayed) {
+		holds := h.Delay == 0 || isDetached(h)
+		if holds && !slices.Contains(holders, h.Process) {
+			holders = append(holders, h.Process)
+			s.keysByHolder[h.Process]++
+		}
+	}
+	r.Unlisted += k.Unlisted
+	switch {
+	case len(holders) == 0:
+		r.NotHeld++
+	case s.leaderless[k.Group] || isOverdue(&k):
+		r.Unconfirmed++
+	}
+}
+
+// countHolders fills in the result's Holders.
+func (s *searcher) countHolders() {
+	r := s.result
+	for process, keys := range s.keysByHolder {
+		r.Holders = append(r.Holders, holderCount{Holder: s.rows.labels.process(process), Keys: keys})
+	}
+	slices.SortFunc(r.Holders, func(a, b holderCount) int {
+		return cmp.Or(cmp.Compare(b.Keys, a.Keys), cmp.Compare(a.Holder, b.Holder))
+	})
+	r.TotalHolders = len(r.Holders)
+	r.Holders = r.Holders[:min(maxHoldersShown, len(r.Holders))]
+}
+
+// foldCase maps the letters of s that differ only in case to the same letter. Lower case alone
+// would not do that for Greek, whose sigma has two small forms.
+func foldCase(s string) string {
+	return strings.Map(func(r rune) rune { return unicode.ToLower(unicode.ToUpper(r)) }, s)
 }
 
 // unquoteIfQuoted reverses quoteIfNeeded.

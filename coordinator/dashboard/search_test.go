@@ -9,33 +9,46 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/partition"
 )
 
-// searchAmong searches the given keys, and also returns how many of them it has read.
-func searchAmong(t *testing.T, keys []string, text string) (result searchResult, read int) {
-	t.Helper()
-	list := func(prefix string) keySeq {
+// listOf returns a function that lists keys like Coordinator.List, and counts them in read.
+func listOf(keys []coordinator.KeyInfo, read *int) func(prefix, after string) keySeq {
+	return func(prefix, after string) keySeq {
 		return func(yield func(coordinator.KeyInfo, error) bool) {
-			for _, key := range keys {
-				if !strings.HasPrefix(key, prefix) {
+			for _, k := range keys {
+				if !strings.HasPrefix(k.Key, prefix) || k.Key <= after {
 					continue
 				}
-				read++
-				if !yield(coordinator.KeyInfo{Key: key}, nil) {
+				*read++
+				if !yield(k, nil) {
 					return
 				}
 			}
 		}
 	}
+}
+
+// searchAmong searches the given keys, and also returns how many of them it has read.
+func searchAmong(t *testing.T, keys []string, text string) (result searchResult, read int) {
+	t.Helper()
+	var infos []coordinator.KeyInfo
+	for _, key := range slices.Sorted(slices.Values(keys)) {
+		infos = append(infos, coordinator.KeyInfo{Key: key})
+	}
 	result.Text = text
-	require.NoError(t, New(Options{}).findKeys(&result, list))
+	s := searcher{result: &result, list: listOf(infos, &read)}
+	require.NoError(t, s.run())
 	return result, read
 }
 
 func TestSearch_Matches(t *testing.T) {
-	keys := []string{"a/job", "job", `say "hi"`, "tab\there"}
+	keys := []string{"a/job", "job", `say "hi"`, "tab\there", "z/Job", "οδος", "sp", "sp "}
 	for text, want := range map[string][]string{
-		"job":          {"job", "a/job"},
+		"job":          {"job", "a/job", "z/Job"},
+		"JOB":          {"a/job", "job", "z/Job"},
+		"ΟΔΟΣ":         {"οδος"},
+		`"sp "`:        {"sp "},
 		`"hi"`:         {`say "hi"`},
 		`"say \"hi\""`: {`say "hi"`},
 		`"tab\there"`:  {"tab\there"},
@@ -49,6 +62,7 @@ func TestSearch_Matches(t *testing.T) {
 			found = append(found, row.Key)
 		}
 		require.Equal(t, want, found, text)
+		require.Equal(t, len(want), result.Matches, text)
 		require.Empty(t, result.Incomplete, text)
 	}
 }
@@ -72,6 +86,54 @@ func TestSearch_BoundsItsWork(t *testing.T) {
 	require.Len(t, result.Keys, 1, "a whole key is found beyond the bound")
 
 	result, read = searchAmong(t, keys, "/")
+	require.Len(t, result.Keys, maxHits)
 	require.True(t, result.More)
-	require.Equal(t, maxHits+1, read)
+	require.Equal(t, maxSearched+1, read)
+	require.Regexp(t, "(?s)At least 50,000 keys match.*The count is incomplete", renderPage(t, "find", result))
+
+	result, _ = searchAmong(t, keys[:partition.MaxCount], "a/")
+	require.Equal(t, partition.MaxCount, result.Matches)
+	require.Empty(t, result.Incomplete)
+
+	for i := range maxPrefixed {
+		keys = append(keys, fmt.Sprintf("a/x%06d", i))
+	}
+	result, _ = searchAmong(t, keys, "a/")
+	require.Equal(t, maxPrefixed+maxSearched, result.Matches)
+	require.NotEmpty(t, result.Incomplete)
+}
+
+func TestSearch_CountsByHolder(t *testing.T) {
+	lease := func(client string, delay coordinator.Delay) coordinator.Holder {
+		return coordinator.Holder{Request: coordinator.Request{Process: coordinator.Process{Client: client}}, Delay: delay}
+	}
+	type holders = []coordinator.Holder
+	keys := []coordinator.KeyInfo{
+		{Key: "k/a", Holders: holders{lease("a", 0), lease("a", 0), lease("b", 0)}, Unlisted: 7},
+		{Key: "k/b", Delayed: holders{lease("a", coordinator.DelayLockDelay)}},
+		{Key: "k/c", Delayed: holders{lease("c", coordinator.DelayDetached)}, Group: 2},
+	}
+	for i := range 2 * maxHits {
+		keys = append(keys, coordinator.KeyInfo{Key: fmt.Sprintf("k/d%03d", i), Holders: holders{lease("b", 0)}})
+	}
+	result := searchResult{Text: "k/"}
+	s := searcher{result: &result, list: listOf(keys, new(int)), leaderless: map[int]bool{2: true}}
+	require.NoError(t, s.run())
+	require.Equal(t, []holderCount{{"client b", 2*maxHits + 1}, {"client a", 1}, {"client c", 1}}, result.Holders)
+	require.Regexp(t, `(?s)203 keys match.*incomplete.*7 in all.*1 of these keys are unconfirmed.*no holder</td><td class="n">1<`,
+		section(renderPage(t, "find", result), "holders"))
+}
+
+// A stale list goes on without a group that has failed, so the keys that it has passed may have gaps.
+func TestSearch_ReportsGapAmongPrefixedKeys(t *testing.T) {
+	list := func(prefix, _ string) keySeq {
+		return func(yield func(coordinator.KeyInfo, error) bool) {
+			if prefix == "k" && yield(coordinator.KeyInfo{Key: "k2"}, nil) {
+				yield(coordinator.KeyInfo{}, coordinator.ErrUnavailable)
+			}
+		}
+	}
+	s := searcher{result: &searchResult{Text: "k"}, list: list}
+	require.ErrorIs(t, s.run(), coordinator.ErrUnavailable)
+	require.NotEmpty(t, s.result.Incomplete)
 }

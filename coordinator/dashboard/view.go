@@ -3,12 +3,9 @@ package dashboard
 import (
 	"cmp"
 	"context"
-	"encoding/hex"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -49,7 +46,7 @@ type overview struct {
 	TotalLosses    int `json:"total_losses"`
 	TotalEvents    int `json:"total_events"`
 
-	cluster admin.Cluster // for the names of the members
+	labels labels
 }
 
 // nodeView describes the local node.
@@ -370,6 +367,7 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	if a != nil {
 		uptime = now.Sub(a.since)
 	}
+	names := d.readLabels()
 	d.mu.Lock()
 	m := &d.recent
 	v.Hot = []hotKey{}
@@ -377,7 +375,11 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 		v.Hot = append(v.Hot, hotKey{Key: k.Name, Waited: seconds(time.Duration(k.Weight)), Busy: k.Busy})
 	}
 	v.Trend = m.trends.view(now, c.span, uptime)
-	v.Deadlocks, v.Losses, v.Events = m.deadlocks.newest(), m.losses.newest(), m.events.newest()
+	v.Deadlocks = []deadlockRow{}
+	for _, deadlock := range m.deadlocks.newest() {
+		v.Deadlocks = append(v.Deadlocks, deadlock.row(names))
+	}
+	v.Losses, v.Events = m.losses.newest(), m.events.newest()
 	v.TotalDeadlocks, v.TotalLosses, v.TotalEvents = m.deadlocks.added, m.losses.added, m.events.added
 	v.AcquireResults, v.Dropped = maps.Clone(m.results), m.dropped
 	d.mu.Unlock()
@@ -417,7 +419,7 @@ func (d *Dashboard) sharedScan(ctx context.Context, node *coordinator.Coordinato
 		// Other requests share the scan, so this request must not cancel it.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), scanTimeout)
 		defer cancel()
-		return d.scanKeys(listKeys(ctx, node, ""))
+		return d.scanKeys(listKeys(ctx, node, "", ""))
 	})
 }
 
@@ -447,7 +449,7 @@ func (v *overview) setKeys(scan *scanResult, leaderless map[int]bool, c listOpti
 
 // setHealth fills in the node, peers, members and groups.
 func (v *overview) setHealth(h health) {
-	v.cluster = h.cluster
+	v.labels = newLabels(h.cluster, h.status.Peers)
 	s := h.status
 	n := &v.Node
 	n.Open = !h.done
@@ -465,6 +467,9 @@ func (v *overview) setHealth(h health) {
 	v.Diagnosis = h.diagnosis()
 	for _, p := range s.Peers {
 		peer := peerView{ID: uint64(p.NodeID), Name: p.Name, Address: p.Address, Reachable: p.Reachable}
+		if label, ok := v.labels[p.NodeID]; ok {
+			peer.Name = label
+		}
 		if p.Err != nil {
 			peer.Problem = p.Err.Error()
 		}
@@ -531,91 +536,6 @@ func (v *overview) setGroups(h health) {
 	}
 }
 
-// newKeyRow returns a row that has only the name of key.
-func newKeyRow(key string) keyRow {
-	return keyRow{Key: strings.ToValidUTF8(key, "\uFFFD"), KeyHex: hex.EncodeToString([]byte(key)), Exact: key}
-}
-
-// key converts k to a table row, with ages relative to at.
-func (d *Dashboard) key(k coordinator.KeyInfo, at time.Time) keyRow {
-	row := newKeyRow(k.Key)
-	row.Group = k.Group
-	row.Held = isHeld(&k)
-	row.TTL = seconds(k.TTL)
-	row.Remaining = seconds(k.Remaining)
-	row.LeaseCount = len(k.Holders) + len(k.Delayed) + k.Unlisted
-	row.Waiters = k.QueueLength
-	row.Queue = d.waiterRows(k.Waiters, 1, at)
-	if h := oldestLease(&k); h != nil {
-		row.leaseRow = d.lease(*h, at)
-		row.State = row.LeaseState
-	}
-	for _, h := range slices.Concat(k.Holders, k.Delayed) {
-		row.PermitsUsed += h.Access.Permits
-		row.Capacity = max(row.Capacity, h.Access.Capacity) // they differ during a rollout
-		if h.Revoked && (h.Delay == 0 || isDetached(h)) {
-			row.State = "revoked"
-		}
-	}
-	switch {
-	case row.Held:
-	case len(k.Waiters) > 0 && compatible(k.Waiters[0].Access, k.Delayed, row.PermitsUsed):
-		// The group would have granted this request unless it also needed another key.
-		row.State = "reserved"
-		row.Explanation = fmt.Sprintf("Reserved for a multi-key request of %v that needs another key.", k.Waiters[0].Process)
-	case len(k.Delayed) == 0:
-	case k.Delayed[0].Delay == coordinator.DelayMinHold:
-		row.Explanation = fmt.Sprintf("The lease of %s ended before its minimum hold elapsed.", row.Holder)
-	default:
-		row.Explanation = fmt.Sprintf("The lease of %s ended uncleanly, and its lock-delay has not elapsed.", row.Holder)
-	}
-	if isOverdue(&k) {
-		row.markUnconfirmed()
-	}
-	return row
-}
-
-// compatible reports whether a request can share a key with leases that use the given
-// number of permits.
-func compatible(want coordinator.Access, leases []coordinator.Holder, permits int) bool {
-	return permits+want.Permits <= want.Capacity && !slices.ContainsFunc(leases, func(h coordinator.Holder) bool {
-		return want.Mode == coordinator.ModeExclusive || h.Access.Mode != want.Mode
-	})
-}
-
-func (d *Dashboard) lease(h coordinator.Holder, at time.Time) leaseRow {
-	row := leaseRow{
-		Holder: h.Process.String(), Token: h.Token.String(), access: accessOf(h.Access), LeaseState: "held",
-		Age: seconds(max(0, at.Sub(h.Since))), Request: h.RequestID, Meta: d.metadata(h.Metadata),
-	}
-	switch {
-	case h.Delay != 0:
-		row.LeaseState = h.Delay.String()
-	case h.Revoked:
-		row.LeaseState = "revoked"
-	}
-	return row
-}
-
-// waiterRows converts queue to table rows, numbered from position.
-func (d *Dashboard) waiterRows(queue []coordinator.Request, position int, at time.Time) []waiterRow {
-	rows := make([]waiterRow, len(queue))
-	for i, w := range queue {
-		rows[i] = waiterRow{
-			Position: position + i, Process: w.Process.String(), Waiting: seconds(max(0, at.Sub(w.Since))), Request: w.RequestID,
-			Token: w.Token.String(), access: accessOf(w.Access), Meta: d.metadata(w.Metadata),
-		}
-	}
-	return rows
-}
-
-func (d *Dashboard) metadata(s string) string {
-	if !d.options.ShowMetadata {
-		return ""
-	}
-	return s
-}
-
 // queuePages returns the number of pages for a queue.
 func queuePages(waiters int) int {
 	return min(max(1, (waiters+waitersShown-1)/waitersShown), maxQueuePages)
@@ -663,15 +583,16 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 	queue := info.Waiters[from:min(from+waitersShown, len(info.Waiters))]
 	info.Waiters = info.Waiters[:min(1, len(info.Waiters))] // the first waiter determines the key's state
 	v.InUse = oldestLease(&info) != nil || info.QueueLength > 0
-	v.keyRow = d.key(info, now)
-	v.Queue = d.waiterRows(queue, from+1, now)
+	rows := d.newRowBuilder()
+	v.keyRow = rows.key(info, now)
+	v.Queue = rows.waiterRows(queue, from+1, now)
 	leases := slices.Concat(info.Holders[:min(rowsPerPage, len(info.Holders))], info.Delayed[:min(rowsPerPage, len(info.Delayed))])
 	leaderless := !v.Linearizable && leaderlessGroups(a.node)[info.Group]
 	if leaderless {
 		v.markUnconfirmed()
 	}
 	for i, h := range leases[:min(rowsPerPage, len(leases))] {
-		row := d.lease(h, now)
+		row := rows.lease(h, now)
 		overdue := i == 0 && isOverdue(&info) // only the oldest lease's time is known
 		if leaderless || overdue {
 			row.LeaseState = stateUnconfirmed
