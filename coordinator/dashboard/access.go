@@ -29,7 +29,7 @@ var (
 //
 // A local request comes from 127.0.0.1 or ::1, has one of those or localhost as its Host, has no
 // forwarding header such as X-Forwarded-For, and does not use HTTP/1.0. Requests through kubectl
-// port-forward are local. Those through a port that Docker publishes, or through an ingress, are not.
+// port-forward are local. Those through a port that Docker publishes, or an ingress, are not.
 func LocalOnly(r *http.Request) error {
 	if !isLocal(r) {
 		return errNotLocal

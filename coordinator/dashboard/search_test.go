@@ -124,7 +124,7 @@ func TestSearch_CountsByHolder(t *testing.T) {
 		section(renderPage(t, "find", result), "holders"))
 }
 
-// A stale list goes on without a group that has failed, so the keys that it has passed may have gaps.
+// A stale list goes on without a group that has failed, so it may have skipped keys.
 func TestSearch_ReportsGapAmongPrefixedKeys(t *testing.T) {
 	list := func(prefix, _ string) keySeq {
 		return func(yield func(coordinator.KeyInfo, error) bool) {
