@@ -12,7 +12,6 @@ import (
 
 	"golang.org/x/exp/apidiff"
 	"golang.org/x/mod/semver"
-	"golang.org/x/tools/go/packages"
 )
 
 // driverChange matches apidiff's message about one of sqlfence's driver interfaces, which are
@@ -134,16 +133,11 @@ func publicAPI(repo string) (*apidiff.Module, error) {
 			return nil, err
 		}
 		paths := slices.DeleteFunc(strings.Fields(out), isInternal)
-		loaded, err := packages.Load(&packages.Config{Dir: m.in(repo), Mode: packages.NeedName | packages.NeedTypes}, paths...)
+		loaded, err := loadDeclarations(m.in(repo), paths)
 		if err != nil {
 			return nil, err
 		}
-		for _, pkg := range loaded {
-			if len(pkg.Errors) > 0 {
-				return nil, fmt.Errorf("load %s: %w", pkg.ID, pkg.Errors[0])
-			}
-			api.Packages = append(api.Packages, pkg.Types)
-		}
+		api.Packages = append(api.Packages, loaded...)
 	}
 	return api, nil
 }
