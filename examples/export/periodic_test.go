@@ -27,7 +27,7 @@ import (
 // tests need both a cluster and a database.
 
 // runJob commits work once for each period after start, until ctx is done. A period that begins
-// at from ends at next(from). work does the slow part, and returns a function that saves its results.
+// at from ends at next(from). work does the slow part, and save writes its results.
 func runJob(ctx context.Context, c *coordinator.Coordinator, guard *sqlfence.Guard[*sql.Tx], name string,
 	start time.Time, next func(time.Time) time.Time,
 	work func(ctx context.Context, from, to time.Time) (save func(context.Context, *sql.Tx) error, err error)) {
