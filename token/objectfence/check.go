@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime/debug"
+	"time"
 
 	"github.com/palisade-go/palisade/token"
 )
@@ -31,27 +33,76 @@ func Check(ctx context.Context, store Store) error {
 	return nil
 }
 
-// checkStore runs Check unless the store has passed it. A failure is not remembered, because it may
-// be an outage.
+// checkGrace is how long a guard's check continues after the call that started it has given up. It
+// is limited, because a request that hangs would otherwise block the guard's writes for good.
+const checkGrace = 30 * time.Second
+
+// sharedCheck is a run of Check for which several calls can wait.
+type sharedCheck struct {
+	cancel context.CancelFunc
+	done   chan struct{}
+
+	// Set before done is closed.
+	err       error
+	abandoned bool // checkGrace has passed, so err says nothing about the store
+}
+
+// checkStore waits for Check unless the store has passed it. A failure is not remembered, because
+// it may be an outage.
+//
+// The check outlives a caller that gives up. It takes more requests than a write, so a program
+// whose deadlines suit a write would otherwise never finish a check, and never write.
 func (g *Guard) checkStore(ctx context.Context) error {
-	if g.checked.Load() {
-		return nil
+	for !g.checked.Load() {
+		if ctx.Err() != nil {
+			return contextError(ctx)
+		}
+		check, started := g.joinCheck(ctx)
+		select {
+		case <-check.done:
+			if check.err != nil && !check.abandoned {
+				return check.err
+			}
+		case <-ctx.Done():
+			if started {
+				time.AfterFunc(checkGrace, check.cancel)
+			}
+			return fmt.Errorf("check of the store: %w", contextError(ctx))
+		}
 	}
-	// Concurrent first writes wait for one check.
-	const checkLock = "" // not the name of a resource
-	unlock, err := g.locks.Lock(ctx, checkLock)
-	if err != nil {
-		return contextError(ctx)
-	}
-	defer unlock()
-	if g.checked.Load() {
-		return nil
-	}
-	if err := Check(ctx, g.store); err != nil {
-		return err
-	}
-	g.checked.Store(true)
 	return nil
+}
+
+// joinCheck returns the check that is running or has passed. If there is none, it starts one.
+func (g *Guard) joinCheck(ctx context.Context) (_ *sharedCheck, started bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.checking != nil {
+		return g.checking, false
+	}
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	g.checking = &sharedCheck{cancel: cancel, done: make(chan struct{})}
+	go g.runCheck(ctx, g.checking)
+	return g.checking, true
+}
+
+// runCheck runs check, and publishes its result.
+func (g *Guard) runCheck(ctx context.Context, check *sharedCheck) {
+	defer close(check.done)
+	defer check.cancel()
+	defer func() {
+		if p := recover(); p != nil { // no caller can recover a panic on this goroutine
+			check.err = fmt.Errorf("objectfence: check of the store: panic: %v\n%s", p, debug.Stack())
+		}
+		if !g.checked.Load() {
+			g.mu.Lock()
+			defer g.mu.Unlock()
+			g.checking = nil
+		}
+	}()
+	check.err = Check(ctx, g.store)
+	check.abandoned = ctx.Err() != nil
+	g.checked.Store(check.err == nil)
 }
 
 // checkPreconditions makes two writes that must succeed, and four that must fail. Each has a random

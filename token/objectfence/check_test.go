@@ -163,3 +163,67 @@ func TestCheck_LostResponse(t *testing.T) {
 		}
 	}
 }
+
+func TestGuard_CheckOutlivesCaller(t *testing.T) {
+	const latency, timeout = 50 * time.Millisecond, 200 * time.Millisecond // a check makes 6 writes
+	synctest.Test(t, func(t *testing.T) {
+		store := newMemStore()
+		g := newUncheckedGuard(t, refusingStore{store, func(ETag) error {
+			time.Sleep(latency)
+			return nil
+		}})
+		accept := func() error {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			return g.Accept(ctx, token.Write{Resource: "r", Token: 5})
+		}
+		require.ErrorIs(t, accept(), context.DeadlineExceeded)
+		require.NoError(t, accept())
+		require.Empty(t, store.names(CheckName))
+	})
+}
+
+func TestGuard_WritesShareFailedCheck(t *testing.T) {
+	const writers, latency = 50, time.Second
+	synctest.Test(t, func(t *testing.T) {
+		g := newUncheckedGuard(t, refusingStore{newMemStore(), func(ETag) error {
+			time.Sleep(latency)
+			return ErrRejected
+		}})
+		start := time.Now()
+		var wg sync.WaitGroup
+		for range writers {
+			wg.Go(func() { assert.ErrorIs(t, g.Accept(t.Context(), token.Write{Resource: "r", Token: 5}), ErrRejected) })
+		}
+		wg.Wait()
+		require.Equal(t, latency, time.Since(start))
+	})
+}
+
+func TestGuard_ReplacesCheckThatHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := newMemStore()
+		var hung atomic.Bool
+		g := newUncheckedGuard(t, putStore{store, func(ctx context.Context, name Name, body []byte, match ETag) (ETag, error) {
+			if !hung.Swap(true) {
+				<-ctx.Done()
+			}
+			return store.PutIf(ctx, name, body, match)
+		}})
+		w := token.Write{Resource: "r", Token: 5}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.ErrorIs(t, g.Accept(ctx, w), context.DeadlineExceeded)
+
+		start := time.Now()
+		require.NoError(t, g.Accept(t.Context(), w))
+		require.LessOrEqual(t, time.Since(start), 30*time.Second)
+	})
+}
+
+func TestGuard_ReturnsPanicOfCheck(t *testing.T) {
+	g := newUncheckedGuard(t, refusingStore{newMemStore(), func(ETag) error { panic("a fault") }})
+	for range 2 {
+		require.ErrorContains(t, g.Accept(t.Context(), token.Write{Resource: "r", Token: 5}), "a fault")
+	}
+}

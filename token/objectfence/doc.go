@@ -28,7 +28,12 @@
 //
 // Deleting a pointer or restoring it from a backup lowers its fence. Stop all writers during a
 // restore, and have each holder call [Guard.Accept] afterward. Delete the receipt objects that the
-// backup lacks, or the writes that the restore has undone are skipped.
+// backup lacks. Until then, a keyed write returns [ErrCorrupt] unless its receipt is in the
+// pointer. The guard can miss the restore, and skip writes that it has undone, in two cases:
+//
+//   - Receipts that were archived after the backup have been pruned.
+//   - The first keyed write finds no receipt for its key, and either the backup has no receipts, or
+//     its newest one was archived by version 0.2.0 or with a MaxIdempotencyKeys of 1.
 //
 // # Format
 //
@@ -54,5 +59,6 @@
 //	moves       the IDs of the last 32 swaps, oldest first
 //
 // A receipt object is JSON with the fields of an operation, the format 1, and in "archived" the
-// time at which it left the pointer (RFC 3339).
+// time at which it left the pointer (RFC 3339). The optional field "followed" is true if the
+// pointer already held a later receipt.
 package objectfence

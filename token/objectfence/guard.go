@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/palisade-go/palisade/internal/guard"
@@ -42,13 +43,18 @@ type Config struct {
 // would cover several keys of a lease set, because a store swaps one object at a time. A
 // pointer has no room for a [token.Fingerprint], so a write with one is invalid too.
 //
-// Until the store has passed [Check] once for this guard, each call that may change a pointer runs
-// Check first, and returns its error. So reuse a guard. One that only reads needs no right to
-// write.
+// Until the store has passed [Check] once for this guard, each call that may change a pointer waits
+// for Check first, and returns its error. So reuse a guard. Concurrent calls share one check. It
+// has the context values of the call that started it, and continues for up to 30 seconds after that
+// call has given up. A guard that only reads needs no right to write.
 type Guard struct {
 	store   Store
 	maxKeys int
 	checked atomic.Bool // the store has passed Check
+
+	mu       sync.Mutex
+	checking *sharedCheck // the check that is running or has passed; guarded by mu
+
 	// locks keeps writers in this process from racing and uploading versions that
 	// are never used. Correctness does not depend on it.
 	locks guard.KeyMutex
@@ -243,8 +249,8 @@ var errSuperseded = errors.New("pointer superseded")
 // The change function receives a copy of the current content, or nil before the
 // first write. Do calls it again after each conflict until ctx is done, so it
 // must have no side effects. It deadlocks if it writes to the same resource
-// through g. Each attempt costs three reads and two writes. An idempotency key adds one
-// read, and one write once the pointer is full of receipts. If the store fails the swap, as an
+// through g. Each attempt costs three reads and two writes. An idempotency key adds two
+// reads, and one write once the pointer is full of receipts. If the store fails the swap, as an
 // overloaded one does, Do tries the swap up to 24 times, with pauses of about 2 seconds in total.
 //
 // Do returns a [*token.StaleError] for a stale token and [token.ErrInvalid] for

@@ -72,6 +72,14 @@ func (p pointer) find(id token.IdempotencyKey) *operation {
 	return nil
 }
 
+// newest returns the newest receipt, or the zero operation if there is none.
+func (p pointer) newest() operation {
+	if len(p.Operations) == 0 {
+		return operation{}
+	}
+	return p.Operations[len(p.Operations)-1]
+}
+
 // lastSwap returns the ID of the newest swap, or "" if there is none.
 func (p pointer) lastSwap() string {
 	if len(p.Swaps) == 0 {

@@ -29,6 +29,9 @@ type archivedReceipt struct {
 	Format int `json:"format"`
 	// Archived is the time at which the receipt left the pointer, on the clock of that writer.
 	Archived time.Time `json:"archived"`
+	// Followed says that the pointer already held a later receipt. Its absence says nothing,
+	// because version 0.2.0 does not write it.
+	Followed bool `json:"followed,omitempty"`
 	operation
 }
 
@@ -44,7 +47,7 @@ func receiptName(resource string, key token.IdempotencyKey) Name {
 
 // Receipt returns the stored receipt for key, with Replayed set, and reports
 // whether there is one. Call it after [Guard.Accept] to skip expensive work that
-// an earlier holder has completed. It costs up to two Gets. Its errors are those of
+// an earlier holder has completed. It costs up to three Gets. Its errors are those of
 // [Guard.Highest].
 func (g *Guard) Receipt(
 	ctx context.Context, resource string, key token.IdempotencyKey,
@@ -61,9 +64,7 @@ func (g *Guard) Receipt(
 
 // findReceipt looks for key in p, and then in the archive. An empty key has no receipt.
 func (g *Guard) findReceipt(ctx context.Context, p pointer, key token.IdempotencyKey) (_ token.Receipt, found bool, _ error) {
-	// A receipt leaves the pointer only to make room for another, so a pointer without receipts has
-	// no archive.
-	if key == "" || len(p.Operations) == 0 {
+	if key == "" {
 		return token.Receipt{}, false, nil
 	}
 	if o := p.find(key); o != nil {
@@ -71,9 +72,13 @@ func (g *Guard) findReceipt(ctx context.Context, p pointer, key token.Idempotenc
 	}
 	archived, err := g.readArchived(ctx, p.Resource, receiptName(p.Resource, key))
 	if errors.Is(err, ErrNotFound) {
-		return token.Receipt{}, false, nil
+		// Refuse a new key too. Its receipt would become the newest, and hide the restore.
+		return token.Receipt{}, false, g.checkNotRestored(ctx, p, nil)
 	}
 	if err != nil {
+		return token.Receipt{}, false, err
+	}
+	if err := g.checkNotRestored(ctx, p, &archived); err != nil {
 		return token.Receipt{}, false, err
 	}
 	return archived.replay(), true, nil
@@ -101,7 +106,12 @@ func (g *Guard) archiveDropped(ctx context.Context, cur, next pointer) error {
 		if next.find(o.ID) != nil {
 			break
 		}
-		body, err := json.Marshal(archivedReceipt{Format: receiptFormat, Archived: time.Now().UTC(), operation: o})
+		body, err := json.Marshal(archivedReceipt{
+			Format:    receiptFormat,
+			Archived:  time.Now().UTC(),
+			Followed:  o.ID != cur.newest().ID,
+			operation: o,
+		})
 		if err == nil {
 			err = putOnce(ctx, g.store, receiptName(cur.Resource, o.ID), body, Absent)
 		}

@@ -123,10 +123,20 @@ func TestReceipts_Format(t *testing.T) {
 	const name = "receipt.454349e422f05297191ead13e21d3db520e5abef52055e4964b82fb213f593a1." +
 		"cc2c1c7c916040f7c94b18448cfca9fbcc05cc2323e49e416eba9c63b1a1898f"
 	const body = `{"format":1,"archived":"2000-01-01T00:00:00Z","id":"job 0","token":"5","value":"d3JvdGUgMA=="}`
+	const followed = `{"format":1,"archived":"2000-01-01T00:00:00Z","followed":true,"id":"job 0","token":"5","value":"d3JvdGUgMA=="}`
 	synctest.Test(t, func(t *testing.T) {
 		store := newMemStore()
 		newArchivingGuard(t, store, 2)
 		require.Equal(t, body, string(store.objects[name].Body))
+
+		store = newMemStore()
+		g := newGuard(t, store)
+		g.maxKeys = 2
+		for n := range 3 {
+			_, err := g.Do(t.Context(), keyed(5, n), put(fmt.Sprint(n)))
+			require.NoError(t, err)
+		}
+		require.Equal(t, followed, string(store.objects[name].Body))
 	})
 }
 

@@ -119,8 +119,8 @@ var (
 	ErrUploadDeleted = guard.NewNotApplied("objectfence: upload deleted before it was committed")
 	// ErrFormat reports an unsupported format version of a pointer or receipt.
 	ErrFormat = errors.New("objectfence: unknown format")
-	// ErrCorrupt reports an invalid pointer or receipt, or a missing or altered version. Writes
-	// that need the object fail until it is repaired, because a guess could accept a stale writer
-	// or repeat a write.
+	// ErrCorrupt reports an invalid pointer or receipt, a missing or altered version, or receipts
+	// that are newer than their pointer, as after a restore. Writes that need the object fail until
+	// it is repaired, because a guess could accept a stale writer, or repeat or skip a write.
 	ErrCorrupt = errors.New("objectfence: corrupt object")
 )

@@ -41,17 +41,22 @@ func (g *Guard) Put(ctx context.Context, lease token.Lease, body io.Reader) (rec
 		return token.Receipt{}, fmt.Errorf("%w: nil body for resource %.64q", token.ErrInvalid, w.Resource)
 	}
 	id := newID()
-	var v version // zero until the first upload
+	var v version         // zero until the first upload
+	var searched *pointer // the last pointer under which the key had no receipt
 	for {
 		var name Name
 		err := g.updatePointerWithID(ctx, w.Resource, id, func(cur state) (*pointer, error) {
-			recorded, found, err := g.findReceipt(ctx, cur.pointer, w.IdempotencyKey)
-			if err != nil {
-				return nil, err
-			}
-			if found {
-				receipt = recorded
-				return raise(cur, w), nil
+			// Only a swap can record the key, so an unchanged pointer needs no second search.
+			if searched == nil || searched.lastSwap() != cur.lastSwap() {
+				recorded, found, err := g.findReceipt(ctx, cur.pointer, w.IdempotencyKey)
+				if err != nil {
+					return nil, err
+				}
+				if found {
+					receipt = recorded
+					return raise(cur, w), nil
+				}
+				searched = &cur.pointer
 			}
 			if err := w.CheckFence(cur.Token); err != nil {
 				return nil, err

@@ -91,6 +91,18 @@ func TestPut_ConcurrentOperations(t *testing.T) {
 	}
 }
 
+func TestPut_KeyRecordedDuringUpload(t *testing.T) {
+	store := newMemStore()
+	g := newGuard(t, &hookStore{Store: store, afterUpload: func() error {
+		_, err := newGuard(t, store).Do(t.Context(), keyed(5, 0), put("other"))
+		return err
+	}})
+	receipt, err := g.Put(t.Context(), keyed(5, 0), strings.NewReader("new"))
+	require.NoError(t, err)
+	require.True(t, receipt.Replayed)
+	require.Equal(t, "other", contentOf(t, g, "r"))
+}
+
 // largeStore keeps its only version in a file, so that it needs no memory.
 type largeStore struct {
 	Store
