@@ -27,6 +27,7 @@ func (l sharedLease) Reads() ([]token.Write, error) {
 
 func TestTransport_TakesModeFromLease(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set(httpfence.TokenHeader, "5")
 		w.Header().Set(httpfence.SharedHeader, r.Header.Get(httpfence.SharedHeader))
 	}))
 	defer server.Close()

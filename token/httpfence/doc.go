@@ -40,7 +40,9 @@
 // A read is a request for which [Config.Safe] reports true. A read without a token
 // is passed through unchecked. A read with a token is rejected if the token is
 // stale and otherwise raises the fence. Once a holder has read through its
-// Transport, earlier holders can therefore no longer write.
+// Transport, earlier holders can therefore no longer write. The guard adds "Vary: Fencing-Token" to
+// the response to every read, so that a cache does not answer in its place. A [Transport] refuses
+// content that comes without its token.
 //
 // A read with "Fencing-Shared: true" (see [Transport.Shared]) is checked but does
 // not raise the fence. Its handler runs with the resource locked, so shared reads
@@ -52,11 +54,12 @@
 // The context of a write is canceled after [Config.HandlerTimeout], but not when
 // the client disconnects, an outer middleware's deadline passes or a newer token
 // arrives, since the write could be half done. The resource stays locked until the
-// handler returns. Panics propagate to the server.
+// handler returns. Panics propagate to the server. If the response of a handler that panics has
+// begun with a 2xx status, the guard aborts it. Like the limit below, that needs write deadlines.
 //
 // A timeout that abandons its handler, such as [net/http.TimeoutHandler], must be outside the
 // guard. Inside, it would return while the handler still runs, and that handler could write after
-// the next holder.
+// the next holder. See [Guard.Wrap] for the cases that the guard detects.
 //
 // The response is streamed, and a write or a shared read cannot use Hijack.
 // If the client does not read the response, writes to it fail after

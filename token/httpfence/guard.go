@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"math"
 	"net/http"
-	"reflect"
 	"slices"
 	"time"
 
@@ -201,11 +200,15 @@ func New(store Store, cfg Config) (*Guard, error) {
 //
 // The resource is unlocked when next returns, so next must have finished its writes by then. Put
 // [http.TimeoutHandler] around both the guard and the router. If next is one, the returned handler
-// answers every request with status 500 and logs the reason. Wrap cannot see one that is behind a
-// router or another middleware.
+// answers every request with status 500 and logs the reason. One that is behind a router or another
+// middleware shows only when it answers. Each write then gets the same 500, but its handler has
+// run. Wrap cannot see one that bypasses or buffers the guard's ResponseWriter, as in Gin.
 func (g *Guard) Wrap(next http.Handler) http.Handler {
-	if reflect.TypeOf(next) == timeoutHandlerType {
-		return http.HandlerFunc(g.refuseTimeoutHandler)
+	if isTimeoutHandler(next) {
+		return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			g.logTimeoutHandler()
+			refuseTimeoutHandler(w)
+		})
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r = protectHeaders(r)
@@ -214,20 +217,6 @@ func (g *Guard) Wrap(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 		}
 	})
-}
-
-// timeoutHandlerType is the unexported type that http.TimeoutHandler returns.
-var timeoutHandlerType = reflect.TypeOf(http.TimeoutHandler(nil, 0, ""))
-
-// refuseTimeoutHandler answers in place of an http.TimeoutHandler behind the guard. Otherwise:
-//
-//  1. The TimeoutHandler returns while its handler still runs, and the guard unlocks the resource.
-//  2. The next holder writes.
-//  3. The abandoned handler overwrites that.
-func (g *Guard) refuseTimeoutHandler(w http.ResponseWriter, _ *http.Request) {
-	g.cfg.Logger.Error("http.TimeoutHandler behind the guard would let a handler write after the next holder; " +
-		"use http.TimeoutHandler(guard.Wrap(handler), ...) instead")
-	http.Error(w, "httpfence: http.TimeoutHandler must be around the guard, not behind it", http.StatusInternalServerError)
 }
 
 // Accept raises the fence of the lease's key to its token without writing. A new holder calls it

@@ -90,14 +90,15 @@ func TestWrap_InsideGin(t *testing.T) {
 			c.Next()
 		})).ServeHTTP(c.Writer, c.Request)
 		c.Abort() // otherwise Gin runs the handler after a 412
-		if len(c.Errors) > 0 {
+		isRead := c.Request.Method == http.MethodGet || c.Request.Method == http.MethodHead
+		if len(c.Errors) > 0 && !isRead {
 			c.Writer.Header().Del(httpfence.TokenHeader) // Gin would send 200 for the failed write
 		}
 	}
 	var handler echoHandler
 	s.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := &ginContext{Writer: w, Request: r, pending: func(c *ginContext) {
-			if c.Request.Method == http.MethodDelete {
+			if c.Request.Method != http.MethodPost {
 				c.Errors = append(c.Errors, errors.New("disk full"))
 				return
 			}
@@ -111,4 +112,5 @@ func TestWrap_InsideGin(t *testing.T) {
 	s.do(call{token: 4}).requireProblem(t, http.StatusPreconditionFailed, "stale-token")
 	require.EqualValues(t, 1, handler.runs.Load())
 	require.Empty(t, s.do(call{token: 5, method: http.MethodDelete}).header.Get(httpfence.TokenHeader))
+	require.Equal(t, "5", s.do(call{token: 5, method: http.MethodGet}).header.Get(httpfence.TokenHeader))
 }

@@ -143,8 +143,7 @@ const maxProblemBytes = 64 << 10
 //
 // A nil result does not mean that the request has succeeded, so check resp.StatusCode too.
 func Error(resp *http.Response) error {
-	media, _, err := mime.ParseMediaType(resp.Header.Get("Content-Type"))
-	if err != nil || media != problemMediaType || resp.StatusCode < 400 {
+	if !isProblem(resp) {
 		return nil
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, maxProblemBytes+1))
@@ -167,6 +166,12 @@ func Error(resp *http.Response) error {
 	}
 	problem.Status = resp.StatusCode // the status member is only advisory (RFC 9457)
 	return problem
+}
+
+// isProblem reports whether resp is a problem document, of a guard or of anyone else.
+func isProblem(resp *http.Response) bool {
+	media, _, err := mime.ParseMediaType(resp.Header.Get("Content-Type"))
+	return err == nil && media == problemMediaType && resp.StatusCode >= http.StatusBadRequest
 }
 
 type bufferedBody struct {

@@ -15,11 +15,14 @@ import (
 // after the guard has returned. If the guard had sent 200 by then, the client would take the failed
 // write for a success.
 type streamWriter struct {
-	dst      *clientWriter
-	token    token.Token
-	expired  func() bool // reports whether the handler's context has ended
-	wrote    bool        // the final header has been written
-	panicked bool        // the handler has ended without returning
+	dst     *clientWriter
+	token   token.Token
+	isWrite bool        // the request is not a shared read
+	expired func() bool // reports whether the handler's context has ended
+
+	status   int  // the final status that was written or implied, or zero
+	refused  bool // the guard has answered in place of an http.TimeoutHandler
+	panicked bool // the handler has ended without returning
 }
 
 // Header implements http.ResponseWriter.
@@ -35,27 +38,48 @@ func (w *streamWriter) WriteHeader(status int) {
 	if status == http.StatusOK && w.expired() {
 		return
 	}
-	w.setToken(status)
-	w.wrote = w.wrote || status >= 200
-	w.dst.WriteHeader(status)
+	w.begin(status)
+	if !w.refused {
+		w.dst.WriteHeader(status)
+	}
 }
 
 // Write implements http.ResponseWriter.
 func (w *streamWriter) Write(b []byte) (int, error) {
-	w.setToken(http.StatusOK)
-	w.wrote = true
+	w.begin(http.StatusOK)
+	if w.refused {
+		return len(b), nil
+	}
 	return w.dst.Write(b)
 }
 
 // FlushError supports http.ResponseController.
 func (w *streamWriter) FlushError() error {
-	w.setToken(http.StatusOK)
-	w.wrote = true
+	w.begin(http.StatusOK)
 	return w.dst.flush()
 }
 
 // Flush implements http.Flusher.
 func (w *streamWriter) Flush() { _ = w.FlushError() }
+
+// begin prepares the header for the given status, unless the response already has a final one.
+//
+// It refuses an http.TimeoutHandler only for a write. The abandoned handler of a read changes
+// nothing, and its response is discarded.
+func (w *streamWriter) begin(status int) {
+	if w.status != 0 {
+		return
+	}
+	w.setToken(status)
+	switch {
+	case w.isWrite && calledByTimeoutHandler():
+		w.refused = true
+		w.status = http.StatusInternalServerError
+		refuseTimeoutHandler(w.dst)
+	case status >= http.StatusOK:
+		w.status = status
+	}
+}
 
 // setToken sets the token header for a response with the given status. The handler may have changed
 // or removed the header.
@@ -64,10 +88,47 @@ func (w *streamWriter) Flush() { _ = w.FlushError() }
 // or send a page with status 200. With the token, a Transport would take that for a success.
 func (w *streamWriter) setToken(status int) {
 	switch {
-	case w.wrote:
+	case w.status != 0:
 	case w.panicked && status < http.StatusBadRequest:
 		w.Header().Del(TokenHeader)
 	default:
 		w.Header().Set(TokenHeader, w.token.String())
 	}
+}
+
+// abort keeps a client from taking a 2xx response for a success. Otherwise:
+//
+//  1. A handler panics behind a compressing middleware, whose deferred Close sends 200.
+//  2. A recovery middleware stops the panic. Its status 500 comes too late.
+//  3. The server ends the response normally, and the client finds 200 and its token.
+//
+// The deadline fails all further writes to the connection or stream. An http.TimeoutHandler around
+// the guard supports no deadline, but has not yet sent the header.
+func (w *streamWriter) abort() {
+	w.Header().Del(TokenHeader)
+	_ = http.NewResponseController(w.dst.ResponseWriter).SetWriteDeadline(pastDeadline)
+}
+
+// routerWriter is the ResponseWriter of Gin. A handler behind a Gin middleware answers through
+// that writer, and not through the one that the guard has passed on.
+type routerWriter interface {
+	// Status returns the status that has been or will be sent. The default is 200.
+	Status() int
+	// Written reports whether the status has been sent.
+	Written() bool
+}
+
+// sentStatus returns the final status that has been sent through any writer, or zero.
+func (w *streamWriter) sentStatus() int {
+	if router, ok := w.dst.ResponseWriter.(routerWriter); ok && router.Written() && router.Status() >= http.StatusOK {
+		return router.Status()
+	}
+	return w.status
+}
+
+// answered reports whether the handler has sent a final status, or has set one for its router to
+// send.
+func (w *streamWriter) answered() bool {
+	router, ok := w.dst.ResponseWriter.(routerWriter)
+	return w.sentStatus() != 0 || ok && router.Status() > http.StatusOK
 }

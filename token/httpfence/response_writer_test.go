@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -92,17 +93,29 @@ func TestResponseWriter_RouterAnswersLate(t *testing.T) {
 // with the body.
 type deferredStatus struct {
 	http.ResponseWriter
-	status int
+	status  int
+	written bool
 }
+
+func (w *deferredStatus) Status() int { return w.status }
+
+func (w *deferredStatus) Written() bool { return w.written }
+
+func (w *deferredStatus) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 func (w *deferredStatus) WriteHeader(status int) { w.status = status }
 
 func (w *deferredStatus) Write(p []byte) (int, error) {
-	w.ResponseWriter.WriteHeader(w.status)
+	w.Flush()
 	return w.ResponseWriter.Write(p)
 }
 
-func (w *deferredStatus) Flush() { w.ResponseWriter.WriteHeader(w.status) }
+func (w *deferredStatus) Flush() {
+	if !w.written {
+		w.written = true
+		w.ResponseWriter.WriteHeader(w.status)
+	}
+}
 
 // In Gin, a handler sets its status on the router's ResponseWriter, and not on the guard's.
 func TestResponseWriter_KeepsStatusOfRouter(t *testing.T) {
@@ -124,6 +137,50 @@ func TestResponseWriter_KeepsStatusOfRouter(t *testing.T) {
 			require.Equal(t, http.StatusInternalServerError, recorder.Code)
 			require.Equal(t, "5", recorder.Result().Header.Get(httpfence.TokenHeader))
 		})
+	}
+}
+
+func TestResponseWriter_LateAnswerThroughRouter(t *testing.T) {
+	for want, answer := range map[int]func(http.ResponseWriter){
+		http.StatusOK:             func(w http.ResponseWriter) { _, _ = io.WriteString(w, "done") },
+		http.StatusNoContent:      func(w http.ResponseWriter) { w.WriteHeader(http.StatusNoContent) },
+		http.StatusGatewayTimeout: func(http.ResponseWriter) {},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			router := &deferredStatus{ResponseWriter: httptest.NewRecorder(), status: http.StatusOK}
+			guarded := newService(t, httpfence.Config{}).guard.Wrap(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				<-r.Context().Done()
+				answer(router)
+			}))
+			guarded.ServeHTTP(router, call{token: 5}.request(t.Context(), "http://service"))
+			require.Equal(t, want, router.status)
+		})
+	}
+}
+
+func TestResponseWriter_PanicAfterAnswerThroughRouter(t *testing.T) {
+	for _, written := range []bool{false, true} {
+		s := newService(t, httpfence.Config{})
+		s.listen(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			router := &deferredStatus{ResponseWriter: w, status: http.StatusCreated}
+			defer func() {
+				_ = recover()
+				sendFailure(router)
+			}()
+			s.guard.Wrap(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+				if written {
+					router.Flush()
+				}
+				panic("a fault")
+			})).ServeHTTP(router, r)
+		}))
+		r, err := s.try(t.Context(), call{token: 5})
+		if written {
+			require.ErrorIs(t, err, io.EOF)
+			continue
+		}
+		require.NoError(t, err)
+		require.Equal(t, http.StatusInternalServerError, r.status)
 	}
 }
 

@@ -44,6 +44,11 @@ func (x *exchange) serve(w http.ResponseWriter, r *http.Request) (proceed bool) 
 		kindInvalid.problem("ambiguous headers make the request both a read and a write").ServeHTTP(w, r)
 		return false
 	}
+	if safe {
+		// A cache must not answer a holder's read with the response to anyone else's, even to one
+		// without a token. See RFC 9110, section 12.5.5.
+		w.Header().Add("Vary", TokenHeader)
+	}
 	shared := len(r.Header.Values(SharedHeader)) > 0
 	if safe && !shared && len(r.Header.Values(TokenHeader)) == 0 {
 		return true
@@ -176,7 +181,7 @@ func (x *exchange) serveShared(w http.ResponseWriter, r *http.Request, read toke
 	if _, err := x.checkToken(r.Context(), read); err != nil {
 		return x.reject(read, err)
 	}
-	x.run(r.Context(), r, read.Token, body)
+	x.run(r.Context(), r, body, &streamWriter{dst: x.client, token: read.Token})
 	return nil
 }
 
@@ -201,12 +206,12 @@ func (x *exchange) serveWrite(w http.ResponseWriter, r *http.Request, write toke
 	// that calls another service would also return while that service is still writing. The guard
 	// would unlock the resource and accept a newer holder, whose write the old one could then
 	// overwrite.
-	x.run(context.WithoutCancel(r.Context()), r, write.Token, body)
+	x.run(context.WithoutCancel(r.Context()), r, body, &streamWriter{dst: x.client, token: write.Token, isWrite: true})
 	return nil
 }
 
-// run calls the handler for a request with token t. The resource must be locked.
-func (x *exchange) run(ctx context.Context, r *http.Request, t token.Token, body []byte) {
+// run calls the handler, which answers through stream. The resource must be locked.
+func (x *exchange) run(ctx context.Context, r *http.Request, body []byte, stream *streamWriter) {
 	deadline := time.Now().Add(x.cfg.HandlerTimeout)
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
@@ -219,20 +224,25 @@ func (x *exchange) run(ctx context.Context, r *http.Request, t token.Token, body
 	}
 	// Compare the time, because a connection that has the same deadline can fail before ctx is
 	// done.
-	expired := func() bool { return !time.Now().Before(deadline) || ctx.Err() != nil }
-	stream := &streamWriter{dst: x.client, token: t, expired: expired}
+	stream.expired = func() bool { return !time.Now().Before(deadline) || ctx.Err() != nil }
 	stream.setToken(http.StatusOK) // for a handler that uses its router's ResponseWriter instead, as in Gin
 	returned := false
 	defer func() {
 		stream.panicked = !returned
 		stream.setToken(http.StatusOK) // the server sends that status if nobody sends another
+		if stream.panicked && isSuccess(stream.sentStatus()) {
+			stream.abort()
+		}
+		if stream.refused {
+			x.notify = x.logTimeoutHandler
+		}
 	}()
 	x.next.ServeHTTP(stream, r)
 	returned = true
 
 	// A handler that gives up often just returns, and the server would report that with 200.
-	if !stream.wrote && expired() {
-		// Send no body. In Gin, it would follow one that the handler has sent past the guard.
+	if !stream.answered() && stream.expired() {
+		// Send no body. It could follow one that the handler has sent past the guard.
 		stream.WriteHeader(http.StatusGatewayTimeout)
 	}
 }

@@ -111,6 +111,51 @@ func TestWrap_RefusesTimeoutHandler(t *testing.T) {
 	require.Equal(t, http.StatusOK, s.do(call{token: 5}).status)
 }
 
+func TestWrap_RefusesTimeoutHandlerBehindRouter(t *testing.T) {
+	const timeout = time.Second
+	for _, duration := range []time.Duration{0, 2 * timeout} {
+		synctest.Test(t, func(t *testing.T) {
+			var log strings.Builder
+			s := newService(t, httpfence.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+			router := http.NewServeMux()
+			router.Handle("/documents/7", http.TimeoutHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if r.Method == http.MethodPost {
+					time.Sleep(duration)
+				}
+				_, _ = io.WriteString(w, "done")
+			}), timeout, ""))
+			router.Handle("/documents/8", &echoHandler{})
+			s.handler = s.guard.Wrap(router)
+
+			sharedRead := call{method: "GET", token: 5, header: http.Header{httpfence.SharedHeader: {"true"}}}
+			require.Equal(t, "done", s.do(sharedRead).body)
+			require.Equal(t, http.StatusOK, s.do(call{token: 5, path: "/documents/8"}).status)
+			require.Empty(t, log.String())
+
+			r := s.do(call{token: 5})
+			require.Equal(t, http.StatusInternalServerError, r.status)
+			require.Equal(t, "httpfence: http.TimeoutHandler must be around the guard, not behind it\n", r.body)
+			require.Contains(t, log.String(), "http.TimeoutHandler(guard.Wrap(handler)")
+			time.Sleep(duration) // lets the abandoned handler return
+		})
+	}
+}
+
+func TestRead_VariesByToken(t *testing.T) {
+	s := newService(t, httpfence.Config{})
+	s.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Vary", "Origin")
+		s.guard.Wrap(&echoHandler{}).ServeHTTP(w, r)
+	})
+	for _, c := range []call{
+		{method: "GET"},
+		{method: "GET", token: 5},
+		{method: "GET", token: 5, header: http.Header{httpfence.SharedHeader: {"true"}}},
+	} {
+		require.Equal(t, []string{"Origin", httpfence.TokenHeader}, s.do(c).header.Values("Vary"))
+	}
+}
+
 func TestHandler_PanicKeepsFenceAndUnlocks(t *testing.T) {
 	for name, fail := range map[string]func(){
 		"panic": func() { panic("a fault") },

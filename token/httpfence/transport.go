@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"reflect"
+	"strings"
 	"sync/atomic"
 
 	"github.com/palisade-go/palisade/internal/guard"
@@ -46,10 +47,21 @@ type Lease interface {
 //
 // [http.Client.Timeout] can replace that error, so set a deadline on the request's context instead.
 // A client that retries can replace it too, so retry in Base.
+//
+// net/http sends a request with an Idempotency-Key header again if its connection fails, and Base
+// may retry too. A guard's rejection of such a copy is also [token.ErrUnknownOutcome], because an
+// earlier copy may have been applied.
+//
+// # Reads
+//
+// The response to a GET or HEAD must carry the token if its status is 2xx, 304, 404 or 410.
+// Otherwise no guard has seen the read, and the error wraps [ErrNoGuard]. Send reads that need no
+// fence through another client. Transport returns any other response to a read.
 type Transport struct {
 	// Base sends the requests. If nil, http.DefaultTransport is used. Base should leave
-	// redirects to the caller: one that follows them can send the token to another origin. If Base
-	// retries, a rejection does not prove that an earlier attempt has failed.
+	// redirects to the caller: one that follows them can send the token to another origin.
+	// Transport sees the retries of Base only if they reach net/http with the request's context.
+	// After any others, a rejection does not prove that an earlier attempt has failed.
 	Base http.RoundTripper
 	// Lease supplies the token. Required.
 	Lease Lease
@@ -92,10 +104,10 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 		}
 		return nil, err
 	}
-	if err := checkAnswer(out, resp); err != nil {
+	if err := checkAnswer(out, resp, trace.repeated()); err != nil {
 		_ = resp.Body.Close()
 		end()
-		return nil, guard.UnknownOutcome(err)
+		return nil, err
 	}
 	resp.Request = req
 	resp.Body = &leaseBody{ReadCloser: resp.Body, ctx: ctx, end: end}
@@ -161,59 +173,28 @@ func sameOrigin(req *http.Request) error {
 	return nil
 }
 
-// checkAnswer returns an error if req is a write, and resp neither proves that it is done, nor
-// reports a failure, nor asks to send it elsewhere. Without this rule:
-//
-//  1. A client sends a PUT. It reaches a route without a guard, or a middleware sends a login
-//     page, or redirects to one.
-//  2. The caller sees status 200, although the write was not fenced, or not applied.
-//
-// A redirect proves nothing even with the token, because a router or middleware behind the guard
-// may have sent it in place of the handler.
-func checkAnswer(req *http.Request, resp *http.Response) error {
-	const advice = "check the URL and the credentials; a handler must answer a write with a 2xx status"
-	status := resp.StatusCode
-	switch {
-	case !isWrite(req):
-		return nil
-	case resp.Request != nil && !isWrite(resp.Request):
-		// A Base that wraps an http.Client, as retrying ones do, follows redirects itself.
-		return fmt.Errorf("a redirect has turned the %s into a %s: %s", req.Method, resp.Request.Method, advice)
-	case status >= http.StatusBadRequest:
-		return nil
-	case status == http.StatusTemporaryRedirect, status == http.StatusPermanentRedirect:
-		if !canFollow(req, resp) {
-			return fmt.Errorf("status %d cannot be followed: that needs a Location, and Request.GetBody if there is a body", status)
-		}
-		return nil
-	case status < http.StatusOK, status >= http.StatusMultipleChoices:
-		return fmt.Errorf("status %d with Location %.200q: %s", status, resp.Header.Get("Location"), advice)
-	case resp.Header.Get(TokenHeader) != req.Header.Get(TokenHeader):
-		return fmt.Errorf("%w: status %d without the request's %s: the route has no guard, "+
-			"the handler has failed or panicked, a login page has answered, or a gateway drops the header", ErrNoGuard, status, TokenHeader)
-	}
-	return nil
+// connTrace records whether a request may have reached the server, and how often.
+type connTrace struct {
+	requested, got atomic.Bool
+	copies         atomic.Int32
 }
-
-// canFollow reports whether an http.Client can repeat req at the location that resp names.
-func canFollow(req *http.Request, resp *http.Response) bool {
-	first := firstRequest(req)
-	canResendBody := first.Body == nil || first.Body == http.NoBody || first.GetBody != nil
-	return canResendBody && resp.Header.Get("Location") != ""
-}
-
-// isWrite reports whether a client's request has an unsafe method. An empty method means GET.
-func isWrite(req *http.Request) bool { return req.Method != "" && !safeMethod(req) }
-
-// connTrace records whether a request may have reached the server.
-type connTrace struct{ requested, got atomic.Bool }
 
 func (t *connTrace) hooks() *httptrace.ClientTrace {
 	return &httptrace.ClientTrace{
 		GetConn: func(string) { t.requested.Store(true) },
 		GotConn: func(httptrace.GotConnInfo) { t.got.Store(true) },
+		// Count the token and not the connections. Base may use the context for other requests,
+		// such as one for credentials.
+		WroteHeaderField: func(name string, _ []string) {
+			if strings.EqualFold(name, TokenHeader) {
+				t.copies.Add(1)
+			}
+		},
 	}
 }
+
+// repeated reports whether the request was sent more than once.
+func (t *connTrace) repeated() bool { return t.copies.Load() > 1 }
 
 // maybeSent is false only if the transport tried and failed to get a connection.
 // A transport that calls no trace hooks may have sent the request.

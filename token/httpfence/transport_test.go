@@ -1,17 +1,22 @@
 package httpfence_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"path"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -302,10 +307,9 @@ func TestTransport_WriteNeedsStatusAndToken(t *testing.T) {
 		{"PUT", "/open/401", 401, ""},
 		{"PUT", "/open/307?to=/documents/201", 201, ""},
 		{"PUT", "/open/308?to=/open/307?to=/documents/201", 201, ""},
-		{"GET", "/open/200", 200, ""},
-		{"GET", "/open/301?to=/open/200", 200, ""},
-		{"", "/open/302?to=/open/200", 200, ""},
-		{"OPTIONS", "/open/302?to=/open/200", 200, ""},
+		{"GET", "/open/301?to=/documents/200", 200, ""},
+		{"", "/open/302?to=/documents/200", 200, ""},
+		{"OPTIONS", "/open/302?to=/documents/200", 200, ""},
 
 		{"POST", "/open/200", 0, noToken},
 		{"PUT", "/open/200?token=4", 0, noToken},
@@ -350,6 +354,94 @@ func TestTransport_WriteNeedsStatusAndToken(t *testing.T) {
 	})
 }
 
+func TestTransport_ReadNeedsToken(t *testing.T) {
+	needsToken := map[int]bool{200: true, 206: true, 304: true, 404: true, 410: true, 302: false, 401: false, 503: false}
+	for status, needed := range needsToken {
+		for _, method := range []string{"", "GET", "HEAD", "OPTIONS"} {
+			for _, answered := range []string{"", "4", "5"} {
+				body := &trackedBody{}
+				base := roundTripFunc(func(*http.Request) (*http.Response, error) {
+					return &http.Response{StatusCode: status, Header: http.Header{httpfence.TokenHeader: {answered}}, Body: body}, nil
+				})
+				req := call{}.request(t.Context(), "http://service")
+				req.Method = method
+				_, err := (&httpfence.Transport{Base: base, Lease: newLease(t, 5)}).RoundTrip(req)
+				refused := needed && method != "OPTIONS" && answered != "5"
+				require.Equal(t, refused, err != nil, "%q, status %d, token %q: %v", method, status, answered, err)
+				require.Equal(t, refused, errors.Is(err, httpfence.ErrNoGuard))
+				require.Equal(t, refused, body.closed)
+				require.NotErrorIs(t, err, token.ErrUnknownOutcome)
+			}
+		}
+	}
+}
+
+type roundTripFunc func(*http.Request) (*http.Response, error)
+
+func (f roundTripFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
+// net/http repeats a request with an Idempotency-Key if a reused connection fails.
+func TestTransport_RepeatedWrite(t *testing.T) {
+	for name, tc := range map[string]struct {
+		afterFirstCopy func(*service) error
+		status         int // of the handler's answer to the second copy, or zero if the guard rejects that
+	}{
+		"stale": {afterFirstCopy: func(s *service) error {
+			return s.guard.Accept(t.Context(), token.Write{Resource: "/documents/7", Token: 6})
+		}},
+		"unavailable": {afterFirstCopy: func(s *service) error {
+			s.store.failNth(1, false)
+			return nil
+		}},
+		"applied":            {func(*service) error { return nil }, http.StatusCreated},
+		"problem of handler": {func(*service) error { return nil }, http.StatusPreconditionFailed},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newService(t, httpfence.Config{Logger: slog.New(slog.DiscardHandler)})
+			guarded := s.guard.Wrap(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				w.Header().Set("Content-Type", "application/problem+json")
+				w.WriteHeader(cmp.Or(tc.status, http.StatusOK))
+			}))
+			var requests atomic.Int32
+			server := newServer(t, func(w http.ResponseWriter, r *http.Request) {
+				guarded.ServeHTTP(w, r)
+				if requests.Add(1) == 2 {
+					assert.NoError(t, tc.afterFirstCopy(s))
+					panic(http.ErrAbortHandler)
+				}
+			})
+			client := http.Client{Transport: &httpfence.Transport{Base: server.Client().Transport, Lease: newLease(t, 5)}}
+			write := call{header: http.Header{"Idempotency-Key": {"key"}}}
+			resp, err := client.Do(write.request(t.Context(), server.URL)) // opens the connection
+			require.NoError(t, err)
+			require.NoError(t, resp.Body.Close())
+
+			resp, err = client.Do(write.request(t.Context(), server.URL))
+			require.EqualValues(t, 3, requests.Load())
+			if tc.status == 0 {
+				require.ErrorIs(t, err, token.ErrUnknownOutcome)
+				return
+			}
+			require.NoError(t, err)
+			require.NoError(t, resp.Body.Close())
+			require.Equal(t, tc.status, resp.StatusCode)
+		})
+	}
+}
+
+func TestTransport_OtherRequestOfBaseIsNoCopy(t *testing.T) {
+	s := serve(t, httpfence.Config{}, func(http.ResponseWriter, *http.Request) {})
+	s.do(call{token: 6})
+	base := roundTripFunc(func(r *http.Request) (*http.Response, error) {
+		_, err := s.try(r.Context(), call{method: "GET"}) // as if for credentials
+		require.NoError(t, err)
+		return s.server.Client().Transport.RoundTrip(r)
+	})
+	resp, err := (&httpfence.Transport{Base: base, Lease: newLease(t, 5)}).RoundTrip(call{}.request(t.Context(), s.server.URL))
+	require.NoError(t, err)
+	require.ErrorIs(t, httpfence.Error(resp), token.ErrStale)
+}
+
 // A middleware before the guard recovers from the handler's panic, and sends no error status.
 func TestTransport_PanicIsNoSuccess(t *testing.T) {
 	guard := newService(t, httpfence.Config{}).guard
@@ -375,6 +467,44 @@ func TestTransport_PanicIsNoSuccess(t *testing.T) {
 				require.ErrorIs(t, err, token.ErrUnknownOutcome)
 			})
 		}
+	}
+}
+
+// A middleware behind the guard sends 200 while the handler panics, as Gorilla's CompressHandler
+// does.
+func TestTransport_PanicAfterStatusIsNoSuccess(t *testing.T) {
+	guard := newService(t, httpfence.Config{}).guard
+	recovering := func(status int) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			defer func() { _ = recover() }()
+			guard.Wrap(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				defer w.WriteHeader(status)
+				panic("a fault")
+			})).ServeHTTP(w, r)
+		})
+	}
+	for name, tc := range map[string]struct {
+		handler http.Handler
+		http2   bool
+		want    error
+	}{
+		"HTTP/1":         {recovering(http.StatusOK), false, token.ErrUnknownOutcome},
+		"HTTP/2":         {recovering(http.StatusCreated), true, token.ErrUnknownOutcome},
+		"TimeoutHandler": {http.TimeoutHandler(recovering(http.StatusOK), time.Hour, ""), false, token.ErrUnknownOutcome},
+		"error status":   {recovering(http.StatusInternalServerError), false, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			server := httptest.NewUnstartedServer(tc.handler)
+			server.EnableHTTP2 = tc.http2
+			server.StartTLS()
+			defer server.Close()
+			client := http.Client{Transport: &httpfence.Transport{Base: server.Client().Transport, Lease: newLease(t, 5)}}
+			resp, err := client.Do(call{}.request(t.Context(), server.URL))
+			require.ErrorIs(t, err, tc.want)
+			if err == nil {
+				require.NoError(t, resp.Body.Close())
+			}
+		})
 	}
 }
 
