@@ -102,39 +102,48 @@ func TestLocker_RetriesOnlyWithinTick(t *testing.T) {
 	require.NoError(t, <-result)
 }
 
-func TestLocker_ReportsJobsThatShareName(t *testing.T) {
-	for jobs, reported := range map[int]bool{1: false, 2: true} {
-		synctest.Test(t, func(t *testing.T) {
-			var log testutil.Buffer
-			cluster := locktest.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) {
-				cfg.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelError}))
-			}))
-			s, err := gocron.NewScheduler(gocron.WithDistributedLocker(newLocker(t, cluster.Node(1).Coordinator(), time.Hour)))
-			require.NoError(t, err)
-			defer func() { require.NoError(t, s.Shutdown()) }()
-			var runs atomic.Int32
-			lockErrors := make(chan error, jobs)
-			onLockError := gocron.AfterLockError(func(_ uuid.UUID, _ string, err error) { lockErrors <- err })
-			task := gocron.NewTask(func() { runs.Add(1) })
-			for range jobs {
-				_, err := s.NewJob(gocron.OneTimeJob(gocron.OneTimeJobStartImmediately()), task, gocron.WithEventListeners(onLockError))
-				require.NoError(t, err)
-			}
+func TestLocker_ReportsTicksThatAreTooClose(t *testing.T) {
+	const everyMinute = "0 * * * * *"
+	for name, tc := range map[string]struct {
+		schedules []string // of jobs that have no name
+		duration  time.Duration
+		reported  bool
+	}{
+		"one job":              {schedules: []string{everyMinute}},
+		"one slow job":         {schedules: []string{everyMinute}, duration: 90 * time.Second},
+		"two jobs at once":     {schedules: []string{everyMinute, everyMinute}, reported: true},
+		"two jobs 10 s apart":  {schedules: []string{everyMinute, "10 * * * * *"}, reported: true},
+		"job due too often":    {schedules: []string{"*/10 * * * * *"}, reported: true},
+		"job due at each hold": {schedules: []string{"*/30 * * * * *"}, reported: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var log testutil.Buffer
+				logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelError}))
+				c := locktest.New(t, 1, locktest.WithLogger(logger)).Node(1).Coordinator()
+				var runs atomic.Int32
+				task := gocron.NewTask(func(ctx context.Context) {
+					runs.Add(1)
+					select {
+					case <-time.After(tc.duration):
+					case <-ctx.Done():
+					}
+				})
+				for range 2 {
+					s, err := gocron.NewScheduler(gocron.WithDistributedLocker(newLocker(t, c, time.Minute)))
+					require.NoError(t, err)
+					defer func() { require.NoError(t, s.Shutdown()) }()
+					for _, schedule := range tc.schedules {
+						_, err := s.NewJob(gocron.CronJob(schedule, true), task)
+						require.NoError(t, err)
+					}
+					s.Start()
+				}
+				time.Sleep(3*time.Minute + 5*time.Second)
 
-			cluster.Isolate(1) // so that the calls of Lock overlap
-			s.Start()
-			time.Sleep(time.Second)
-			cluster.Heal()
-			time.Sleep(time.Minute)
-
-			require.EqualValues(t, 1, runs.Load())
-			require.Len(t, lockErrors, jobs-1)
-			require.Equal(t, reported, strings.Contains(log.String(), "WithName"))
-			if reported {
-				err := <-lockErrors
-				require.ErrorIs(t, err, coordinator.ErrInvalid)
-				require.ErrorContains(t, err, "WithName")
-			}
+				require.GreaterOrEqual(t, runs.Load(), int32(2))
+				require.Equal(t, tc.reported, strings.Contains(log.String(), "WithName"), log.String())
+			})
 		})
 	}
 }

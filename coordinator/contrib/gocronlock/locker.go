@@ -40,9 +40,11 @@ type Locker struct {
 	prefix  string
 	opts    []coordinator.AcquireOption
 	timeout time.Duration
+	minGap  time.Duration // between two ticks of one name
 
-	mu   sync.Mutex
-	runs map[string]*run // by job name, from the start of Lock
+	mu     sync.Mutex
+	runs   map[string]*run // by job name, from the start of Lock
+	recent map[string]int  // by job name, the number of calls of Lock within minGap
 }
 
 var _ gocron.Locker = (*Locker)(nil)
@@ -86,7 +88,10 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 		opts:   opts,
 		// A later grant could follow the end of another scheduler's hold for the same tick.
 		timeout: hold * 3 / 4,
-		runs:    map[string]*run{},
+		// Another scheduler's hold can begin a quarter later than this one's tick.
+		minGap: hold * 5 / 4,
+		runs:   map[string]*run{},
+		recent: map[string]int{},
 	}, nil
 }
 
@@ -97,19 +102,50 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 // otherwise fails like [coordinator.Coordinator.TryAcquire]. gocron does not log these errors,
 // so Lock logs all but ErrLocked and a cancellation to the Coordinator's Logger.
 //
-// If another call is still locking the same name, Lock concludes that two jobs share the name. It
-// then logs an error and returns [coordinator.ErrInvalid].
+// Lock also logs an error if it returns ErrLocked for a name that it was given less than 1.25 holds
+// earlier. Then two jobs share the name, or a job is due more often than the Locker's interval, or
+// [gocron.Job.RunNow] has closely followed a tick.
 func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
-	r := &run{locker: l, name: strings.Clone(name), deadline: time.Now().Add(l.timeout)}
-	key := l.prefix + r.name
-	if err := l.begin(r); err != nil {
-		if errors.Is(err, coordinator.ErrInvalid) {
-			l.c.Logger().Error("gocronlock: skipping a job because another has its name; name each job with gocron.WithName", "key", key)
+	name = strings.Clone(name)
+	tooSoon := l.noteCall(name)
+	lock, err := l.lock(ctx, name)
+	if tooSoon && errors.Is(err, coordinator.ErrLocked) {
+		l.c.Logger().Error("gocronlock: skipping a run that closely follows another of its name; "+
+			"name each job with gocron.WithName, and pass NewLocker the interval of the most frequent job", "key", l.prefix+name)
+	}
+	return lock, err
+}
+
+// noteCall records a call of Lock, and reports whether another had the same name within minGap.
+//
+// ErrLocked alone is normal, because all schedulers but one get it at each tick. But gocron calls
+// every scheduler's locker at every tick. So each Locker sees two ticks that are too close,
+// whichever scheduler has won the first.
+func (l *Locker) noteCall(name string) (tooSoon bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.recent[name]++
+	time.AfterFunc(l.minGap, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.recent[name]--
+		if l.recent[name] == 0 {
+			delete(l.recent, name)
 		}
+	})
+	return l.recent[name] > 1
+}
+
+// lock begins a run of the named job, and acquires its key.
+func (l *Locker) lock(ctx context.Context, name string) (gocron.Lock, error) {
+	deadline := time.Now().Add(l.timeout)
+	r := &run{locker: l, name: name}
+	if err := l.begin(r); err != nil {
 		return nil, err
 	}
 
-	lease, err := l.acquire(ctx, key, r.deadline)
+	key := l.prefix + name
+	lease, err := l.acquire(ctx, key, deadline)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, coordinator.ErrLocked) {
 		l.c.Logger().Warn("gocronlock: skipping a tick", "key", key, "cause", err)
 	}
@@ -129,16 +165,11 @@ func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 func (l *Locker) begin(r *run) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	other := l.runs[r.name]
-	switch {
-	case other == nil:
-		l.runs[r.name] = r
-		return nil
-	case other.lease == nil && time.Now().Before(other.deadline):
-		// A job's next tick comes after that deadline, so this call is for another job.
-		return fmt.Errorf("gocronlock: %w: two jobs have the name %q: name each job with gocron.WithName", coordinator.ErrInvalid, r.name)
+	if l.runs[r.name] != nil {
+		return fmt.Errorf("gocronlock: job %q is still running: %w", r.name, coordinator.ErrLocked)
 	}
-	return fmt.Errorf("gocronlock: job %q is still running: %w", r.name, coordinator.ErrLocked)
+	l.runs[r.name] = r
+	return nil
 }
 
 func (l *Locker) acquire(ctx context.Context, key string, deadline time.Time) (*coordinator.Lease, error) {
@@ -177,10 +208,9 @@ func (l *Locker) Lease(name string) *coordinator.Lease {
 
 // run is the lock of one run of a job.
 type run struct {
-	locker   *Locker
-	name     string
-	deadline time.Time          // of Lock
-	lease    *coordinator.Lease // nil during Lock; guarded by locker.mu until then
+	locker *Locker
+	name   string
+	lease  *coordinator.Lease // nil during Lock; guarded by locker.mu until then
 }
 
 // Unlock is called by gocron after the job has returned, even if the scheduler stopped earlier.
