@@ -106,9 +106,11 @@ func TestExamples_KeepTheirLogs(t *testing.T) {
 
 func TestDocs_LinksResolve(t *testing.T) {
 	docs := readAll(t, ".md")
+	code := regexp.MustCompile("(?s:```.*?```)|`[^`\n]*`")
 	punctuation := regexp.MustCompile(`[^\w -]`)
 	for name, text := range docs {
-		for _, link := range submatches(`\]\(([^):\s]+)\)`, text) {
+		prose := code.ReplaceAllString(text, "") // a call of a generic function looks like a link
+		for _, link := range submatches(`\]\(([^):\s]+)\)`, prose) {
 			file, anchor, _ := strings.Cut(link, "#")
 			target := name
 			if file != "" {
