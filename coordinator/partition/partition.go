@@ -42,8 +42,8 @@ const (
 )
 
 var (
-	// ErrNoOwner is returned by [Set.Owner] when the partition has no owner, and by [Router.Do] when
-	// no owner has accepted the call in time.
+	// ErrNoOwner is returned by [Set.Owner] when the partition has no owner, and by [Router.Do]
+	// when no owner has accepted the call in time.
 	ErrNoOwner = errors.New("partition: no owner")
 
 	// ErrCountMismatch means that another process uses the same name with another number of

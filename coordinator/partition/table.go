@@ -25,8 +25,8 @@ const (
 	// rewatchInterval is the delay after a watch of the roster has failed.
 	rewatchInterval = time.Second
 
-	// A lookup reads single keys while that is cheaper than a list, which takes one request for each
-	// group, and one for each further page.
+	// A lookup reads single keys while that is cheaper than a list, which takes one request for
+	// each group, and one for each further page.
 	listRequests = 8
 	keysPerPage  = 256
 )
