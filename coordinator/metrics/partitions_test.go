@@ -111,9 +111,11 @@ func runSet(t *testing.T, c *locktest.Cluster, count int, work workFunc) (m *met
 	return m, stop
 }
 
-func failAfter(d time.Duration) workFunc {
+// failAfter returns work for one partition, which fails after each of delays in turn.
+func failAfter(delays ...time.Duration) workFunc {
+	var calls atomic.Int64
 	return func(context.Context, int, *coordinator.Lease) error {
-		time.Sleep(d)
+		time.Sleep(delays[int(calls.Add(1))%len(delays)])
 		return errors.New("cannot connect to the database")
 	}
 }
@@ -130,7 +132,7 @@ var idleCases = map[string]idleCase{
 		return m
 	}},
 	"database times out": {fires: true, start: func(t *testing.T) *metrics.Metrics {
-		m, _ := runSet(t, locktest.New(t, 1), 1, failAfter(30*time.Second))
+		m, _ := runSet(t, locktest.New(t, 1), 1, failAfter(time.Second, 30*time.Second, 2*time.Second, 25*time.Second))
 		return m
 	}},
 	"full quota": {fires: true, start: func(t *testing.T) *metrics.Metrics {

@@ -34,6 +34,7 @@ func TestRun_CrashLoop(t *testing.T) {
 		{time.Minute, 20 * time.Second, 0.95},
 	} {
 		t.Run(fmt.Sprint(test.ttl, "/", test.interval), func(t *testing.T) {
+			noQueues := harness.NewPolicyFile(t, `"app": {"lock": [""], "max_waiters": 1}`)
 			run(t, 1, 64, func(f *fixture) {
 				ttl := coordinator.WithTTL(test.ttl)
 				for range 4 {
@@ -59,7 +60,7 @@ func TestRun_CrashLoop(t *testing.T) {
 
 				f.processes = append(f.processes, f.crash(bad, ttl))
 				f.settle(test.ttl + soon)
-			})
+			}, noQueues.Option())
 		})
 	}
 }
@@ -187,9 +188,17 @@ func TestRun_WatchIsRefused(t *testing.T) {
 func TestRun_ListsRarelyBesideStuckWork(t *testing.T) {
 	const pagesPerList = 4000 / 256
 	run(t, 1, 4000, func(f *fixture) {
-		stuck, err := f.client().Coordinator().Acquire(f.Context(), "orders/partition/0")
+		other := f.client().Coordinator()
+		stuck, err := other.Acquire(f.Context(), "orders/partition/0")
+		require.NoError(f, err)
+		stopping, err := other.Acquire(f.Context(), "orders/partition/1")
 		require.NoError(f, err)
 		f.join(1)
+		time.Sleep(3 * time.Second)
+		require.NoError(f, stopping.Release(f.Context()))
+		time.Sleep(500 * time.Millisecond)
+		require.Equal(f, f.count-1, f.owned(), "an ordinary move must not be slow")
+
 		time.Sleep(10 * time.Second)
 		p := f.processes[0]
 		polling := f.messages(p.Node, 20*time.Second)

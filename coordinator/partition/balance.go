@@ -20,8 +20,8 @@ const (
 	// maxRefusedInterval applies after ErrLimitExceeded, because a refused request still costs a
 	// Raft entry.
 	maxRefusedInterval = 5 * time.Second
-	// pollIntervalPerPartition applies while a process finds nothing. Each attempt lists all keys,
-	// and one call of work that never returns makes the attempts go on forever.
+	// pollIntervalPerPartition applies once a move is overdue. Each attempt lists all keys, and one
+	// call of work that never returns makes the attempts go on forever.
 	pollIntervalPerPartition = time.Millisecond
 )
 
@@ -40,7 +40,8 @@ func (r *runner) balance(ctx context.Context, shares <-chan int) error {
 	var (
 		claims []*claim // oldest first
 		share  int
-		logged int // the number of claims in the last record
+		since  time.Time // when the roster last changed
+		logged int       // the number of claims in the last record
 		poll   <-chan time.Time
 	)
 	claimEnded := make(chan struct{}, 1)
@@ -49,6 +50,7 @@ func (r *runner) balance(ctx context.Context, shares <-chan int) error {
 		select {
 		case share = <-shares:
 			r.reportShare(share)
+			since = time.Now()
 			backoff.Reset()
 			poll = nil
 		case <-poll:
@@ -70,10 +72,12 @@ func (r *runner) balance(ctx context.Context, shares <-chan int) error {
 			if isPermanent(err) {
 				return err
 			}
-			if errors.Is(err, coordinator.ErrUnavailable) || errors.Is(err, coordinator.ErrLimitExceeded) {
+			isRefused := len(taken) == 0 && errors.Is(err, coordinator.ErrLimitExceeded)
+			if isRefused || errors.Is(err, coordinator.ErrUnavailable) {
 				r.errors.log("cannot take partitions; they may have no owner", "key", r.rosterKey(), "cause", err)
 			}
-			backoff.Limit = r.pollLimit(len(taken), err)
+			isOverdue := len(taken) == 0 && err == nil && time.Since(since) > stopTimeout
+			backoff.Limit = r.pollLimit(isRefused, isOverdue)
 			poll = time.After(backoff.Next())
 		}
 		if len(claims) < share {
@@ -87,17 +91,16 @@ func (r *runner) balance(ctx context.Context, shares <-chan int) error {
 	}
 }
 
-// pollLimit returns the longest delay after an attempt that has taken the given number of
-// partitions, and ended with err.
-func (r *runner) pollLimit(taken int, err error) time.Duration {
-	if taken > 0 {
-		return maxPollInterval
-	}
+// pollLimit returns the longest delay before the next attempt to take partitions.
+func (r *runner) pollLimit(isRefused, isOverdue bool) time.Duration {
 	forCount := time.Duration(r.count) * pollIntervalPerPartition
-	if errors.Is(err, coordinator.ErrLimitExceeded) {
+	switch {
+	case isRefused:
 		return max(forCount, maxRefusedInterval)
+	case isOverdue:
+		return max(forCount, maxPollInterval)
 	}
-	return max(forCount, maxPollInterval)
+	return maxPollInterval
 }
 
 // take tries to acquire up to n free partitions that are not among claims, and starts their work.

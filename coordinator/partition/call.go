@@ -17,7 +17,10 @@ import (
 // stopTimeout is how long work may take to return after a cancellation, before a warning is logged.
 const stopTimeout = 5 * time.Second
 
-var errReturnedEarly = errors.New("work returned nil before its context was canceled")
+var (
+	errReturnedEarly = errors.New("work returned nil before its context was canceled")
+	errCallFailed    = errors.New("partition: a routed call has failed")
+)
 
 // A workCall is what a [Router] needs of a running call of work.
 type workCall struct {
@@ -47,9 +50,12 @@ func (s *Set) workCallOf(key string, tok token.Token) *workCall {
 }
 
 // fail records the failure of a routed call, and cancels work.
+//
+// The cause is not err. Serve returns err, and work passes it on. errors.Is would then compare err
+// with itself, which panics if it contains a map.
 func (w *workCall) fail(err error) {
 	w.failure.CompareAndSwap(nil, &err)
-	w.cancel(err)
+	w.cancel(errCallFailed)
 }
 
 // err returns the first error that was passed to fail, or nil.

@@ -19,8 +19,8 @@ const (
 const lossDelay = 500 * time.Millisecond
 
 // maxRepeatedFailure is how soon after its start a call of work must fail for the metrics to expect
-// that the next will fail too.
-const maxRepeatedFailure = time.Minute
+// that the next will fail too. It exceeds the time after which Linux gives up connecting.
+const maxRepeatedFailure = 3 * time.Minute
 
 // A claim is a partition that counts toward this process's share. It ends when its context is
 // canceled, even if work has not returned yet.
@@ -60,10 +60,10 @@ func (r *runner) keep(c *claim, lease *coordinator.Lease) {
 			backoff.Reset()
 		}
 		// Work that always fails after a timeout of 30 seconds is running nearly all the time. So
-		// the next call counts as working only once it has clearly outlasted this one.
-		trial = 0
-		if lasted < maxRepeatedFailure {
-			trial = lasted + maxRestartDelay
+		// the next call counts as working only once it has clearly outlasted the recent ones.
+		trial = max(trial, lasted+maxRestartDelay)
+		if lasted > maxRepeatedFailure {
+			trial = 0
 		}
 		wait.For(c.ctx, lease.Done(), backoff.Next())
 		held := lease.Held()

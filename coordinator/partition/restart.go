@@ -4,7 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"slices"
+	"sync"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -37,8 +37,8 @@ func (s *Set) self() coordinator.Process {
 	return coordinator.Process{Node: status.NodeID, Client: status.Client, Instance: status.Instance}
 }
 
-// startKey returns the key for which the starts of one process queue. It is as long as the longest
-// key of a partition. If two processes get the same key, one only waits a moment for the other.
+// startKey returns the key that the starts of one process hold while they wait. It is as long as
+// the longest key of a partition. Two processes that get the same key only delay each other.
 func (s *Set) startKey(id identity) string {
 	sum := sha256.Sum256(fmt.Append(nil, id.process, " ", id.value))
 	return fmt.Sprintf("%s/%x", s.rosterKey(), sum[:4])
@@ -50,58 +50,67 @@ func (s *Set) startKey(id identity) string {
 // would be on the roster 15 times, and the healthy processes would stop work to make room for all.
 // So before a start joins:
 //
-//  1. It queues for a key that only this process uses. An earlier start that was killed during this
-//     wait keeps its place in the queue for one TTL.
-//  2. It waits until no earlier start is on the roster, and then releases that key.
+//  1. It takes a shared lease on a key that only this process uses. If it is killed during step 2,
+//     that lease remains for one TTL.
+//  2. It waits until no earlier start holds that key or the roster, and then releases the key.
 //
-// With step 2 alone, the process would join once in each TTL, crash, and leave its share without an
-// owner for most of the time. With both, a start joins only if it lives for a TTL.
+// Without step 1, the process would join once in each TTL, crash, and leave its share without an
+// owner for most of the time. With it, a start joins only if it lives for a TTL.
 //
 // The wait only serves the other processes. So it ends if the roster has none, and after any error.
 // It also ends after a TTL, because what looks like an earlier start is then a live process.
 func (r *runner) awaitEarlierStarts(ctx context.Context) {
 	self := identity{r.self(), r.id.Value}
-	isSelf := func(h coordinator.Holder) bool { return identityOf(h) == self }
-	isOther := func(h coordinator.Holder) bool { return !isSelf(h) }
-	mustWait := func(roster coordinator.KeyInfo) bool {
-		isOnlyCall := r.process.Partitions().Calls(r.id) == 1
-		return isOnlyCall && slices.ContainsFunc(roster.Holders, isOther)
-	}
-	roster, err := r.c.Inspect(ctx, r.rosterKey(), coordinator.WithMaxWaiters(0))
-	if err != nil || !mustWait(roster) {
+	hasOthers, hasSelf := r.readRoster(ctx, self)
+	if !hasOthers {
 		return
 	}
-
 	withTTL, ttl := r.process.(bridge.OptionReader[coordinator.AcquireOption]).OnlyTTL(r.opts)
 	limit := ttl + expiryMargin
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	warning := time.AfterFunc(quietWait, func() {
+	start, err := r.c.TryAcquire(ctx, r.startKey(self), withTTL, coordinator.WithShared())
+	if err != nil {
+		return
+	}
+	defer start.ReleaseAsync()
+
+	began := time.Now()
+	warn := sync.OnceFunc(func() {
 		r.warnings.log("waiting for the leases of an earlier start to expire; "+
 			"if another running process has this name and value, pass a different value to its Run",
 			"key", r.rosterKey(), "limit", limit)
 	})
-	defer warning.Stop()
-
-	left := make(chan struct{}, 1)
-	r.workers.Go(func() {
-		defer cancel()
-		for roster, err := range r.c.Watch(ctx, r.rosterKey()) {
-			if err != nil || !mustWait(roster) {
-				return
-			}
-			if !slices.ContainsFunc(roster.Holders, isSelf) {
-				wait.Notify(left)
-			}
+	backoff := wait.Backoff{Base: minPollInterval, Limit: maxPollInterval}
+	// A second call of Run in this process is no earlier start.
+	for hasOthers && r.process.Partitions().Calls(r.id) == 1 {
+		if !hasSelf && !r.hasEarlierHolder(ctx, start) {
+			return
 		}
-	})
-	turn, err := r.c.Acquire(ctx, r.startKey(self), withTTL)
-	if err != nil {
-		return
+		if time.Since(began) > quietWait {
+			warn()
+		}
+		if !wait.Sleep(ctx, backoff.Next()) {
+			return
+		}
+		hasOthers, hasSelf = r.readRoster(ctx, self)
 	}
-	defer turn.ReleaseAsync()
-	select {
-	case <-left:
-	case <-ctx.Done():
+}
+
+// readRoster reports whether other processes, and starts of self, are on the roster. Both are false
+// after an error.
+func (r *runner) readRoster(ctx context.Context, self identity) (hasOthers, hasSelf bool) {
+	roster, _ := r.c.Inspect(ctx, r.rosterKey(), coordinator.WithMaxWaiters(0))
+	for _, h := range roster.Holders {
+		isSelf := identityOf(h) == self
+		hasSelf = hasSelf || isSelf
+		hasOthers = hasOthers || !isSelf
 	}
+	return hasOthers, hasSelf
+}
+
+// hasEarlierHolder reports whether the key of lease has an older lease. It is false after an error.
+func (r *runner) hasEarlierHolder(ctx context.Context, lease *coordinator.Lease) bool {
+	info, _ := r.c.Inspect(ctx, lease.Key(), coordinator.WithMaxWaiters(0))
+	return info.Holder != nil && info.Holder.Token < lease.Token()
 }

@@ -132,8 +132,11 @@ func TestDo_OtherGroupIsDown(t *testing.T) {
 		_, router := f.caller(f.count)
 		owned := f.ownedBy(f.processes...)
 		require.NotEmpty(f, owned)
-		ctx, cancel := context.WithTimeout(f.Context(), time.Minute)
+		ctx, cancel := context.WithTimeout(f.Context(), coordinator.DefaultTTL)
 		defer cancel()
+		for _, n := range f.ownedBy(nil) {
+			go func() { _ = f.do(ctx, router, f.keyIn(n), doNothing) }()
+		}
 		harness.Parallel(len(owned), func(i int) { assert.NoError(f, f.do(ctx, router, f.keyIn(owned[i]), doNothing)) })
 		f.cluster.Heal()
 	}, twoGroups)

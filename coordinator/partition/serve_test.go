@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -128,9 +129,15 @@ func TestServe_QueueIsBounded(t *testing.T) {
 	})
 }
 
+// Comparing a detailedError with itself panics if details is a map.
+type detailedError struct{ details any }
+
+func (detailedError) Error() string { return io.EOF.Error() }
+
 func TestServe_CallFails(t *testing.T) {
 	for name, err := range map[string]error{
 		"error":              io.EOF,
+		"not comparable":     detailedError{map[string]int{}},
 		"list with an error": errors.Join(partition.Unchanged(fs.ErrExist), io.EOF),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -141,7 +148,7 @@ func TestServe_CallFails(t *testing.T) {
 				require.Equal(f, err, failing.end(err))
 				require.ErrorIs(f, harness.Receive(f, waiting.result), partition.ErrNotOwner)
 				require.ErrorIs(f, p.router.DoLocal(f.Context(), "c", doNothing), partition.ErrNotOwner)
-				require.Equal(f, err, context.Cause(s.work))
+				require.Error(f, s.work.Err())
 				require.Empty(f, s.served)
 
 				require.NoError(f, running.end(nil))
@@ -261,13 +268,16 @@ func TestServe_NoCallAfterPause(t *testing.T) {
 func TestServe_LateCallDoesNotReplaceNewer(t *testing.T) {
 	run(t, 1, 1, func(f *fixture) {
 		late := new(state)
-		loads := make(chan *state)
-		f.load = func(context.Context, *coordinator.Lease) (*state, error) { return <-loads, nil }
+		slowLoad := make(chan *state)
+		var began atomic.Bool
+		f.load = func(context.Context, *coordinator.Lease) (*state, error) {
+			if began.Swap(true) {
+				return new(state), nil
+			}
+			return <-slowLoad, nil
+		}
 		f.join(1)
 		f.settle(soon)
-		slowLoad := loads
-		loads = make(chan *state, 1)
-		loads <- new(state)
 		f.revoke("orders/partition/0")
 		current := f.stateOf(f.processes[0].router, "a")
 

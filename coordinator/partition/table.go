@@ -193,13 +193,13 @@ func (t *table) update(found map[int]Owner, wanted map[int]bool) (progress bool)
 // read returns the owners of some or all of the wanted partitions, even if it fails.
 func (t *table) read(wanted []int) (map[int]Owner, error) {
 	found := map[int]Owner{}
-	if limit := listRequests + t.set.count/keysPerPage; len(wanted) > limit {
+	if len(wanted) > listRequests+t.set.count/keysPerPage {
 		owners, err := t.set.Owners(t.ctx)
 		if !errors.Is(err, coordinator.ErrUnavailable) {
 			maps.Insert(found, slices.All(owners))
 			return found, err
 		}
-		wanted = wanted[:limit] // a list needs every group, but a key only its own
+		// A list needs every group, but a key only its own.
 	}
 	var mu sync.Mutex
 	var reads errgroup.Group

@@ -59,6 +59,8 @@ type ledger struct {
 // load raises the fence of partition p, and then reads its accounts. In the other order, an earlier
 // owner that was paused could write after the read.
 func (s *store) load(ctx context.Context, p int, lease *coordinator.Lease) (*ledger, error) {
+	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
+	defer cancel()
 	if err := s.guard.Accept(ctx, lease); err != nil {
 		return nil, err
 	}

@@ -39,6 +39,7 @@ const (
 	// routeTimeout limits the wait for an owner. It exceeds the TTL, to outlast an owner's crash.
 	routeTimeout = 20 * time.Second
 	writeTimeout = 5 * time.Second
+	loadTimeout  = time.Minute
 	drainTimeout = readTimeout + routeTimeout + writeTimeout
 	// departureTime is how long the other processes may still forward to one that has left.
 	departureTime = time.Second
