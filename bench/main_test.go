@@ -185,9 +185,9 @@ func TestBench_Busy(t *testing.T) {
 	}
 }
 
-// TestBench_Fenced checks that each kind of protection runs on a real server.
-func TestBench_Fenced(t *testing.T) {
-	testutil.Integration(t)
+// postgresDir is like diskDir, for a run that starts PostgreSQL. It skips the test without that.
+func postgresDir(t *testing.T) string {
+	t.Helper()
 	if reason := (driver.Postgres{}).Missing(); reason != "" {
 		t.Skip("PostgreSQL: ", reason)
 	}
@@ -197,6 +197,32 @@ func TestBench_Fenced(t *testing.T) {
 		require.NoError(t, os.Chmod(filepath.Dir(dir), 0o711))
 	}
 	require.NoError(t, os.Chmod(dir, 0o711))
+	return dir
+}
+
+// TestBench_Routed checks that calls take effect on real members, and that a single worker's calls
+// are both local and forwarded.
+func TestBench_Routed(t *testing.T) {
+	testutil.Integration(t)
+	out := t.TempDir()
+	names := []string{"routed-1", "routed-256", "locked-16", "update-16-routed", "update-16-lock", "update-16-advisory"}
+	require.NoError(t, bench(t.Context(), []string{
+		"-peers", "palisade", "-only", strings.Join(names, ",") + ",busy-70pct-routed", "-rounds", "1", "-busy-for", "1s",
+		"-dir", postgresDir(t), "-out", out,
+	}))
+	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
+	require.NoError(t, err)
+	for _, name := range names {
+		require.Regexp(t, name+`,pairs/s,palisade,[1-9]`, string(csv))
+	}
+	require.Regexp(t, `routed-1,local calls \(%\),palisade,[1-9]\d?[.,]`, string(csv), "neither none nor all")
+	require.Contains(t, string(csv), "busy-70pct-routed,failed pairs,palisade,0,")
+}
+
+// TestBench_Fenced checks that each kind of protection runs on a real server.
+func TestBench_Fenced(t *testing.T) {
+	testutil.Integration(t)
+	dir := postgresDir(t)
 	out := t.TempDir()
 	names := []string{"fenced-1-advisory", "fenced-1-lock-fence", "fenced-repeatable-held", "fenced-repeatable-concurrent"}
 	require.NoError(t, bench(t.Context(), []string{

@@ -186,7 +186,7 @@ var targets = slices.Concat([]target{
 
 	// ReleaseAsync
 	{text: "throughput: async-1 / own-1", value: rate("async-1", palisade), by: rate("own-1", palisade), limit: 1.5, atLeast: true},
-}, contentionTargets(), noisyTargets(), busyTargets())
+}, contentionTargets(), routedTargets(), noisyTargets(), busyTargets())
 
 // busyTargets returns the targets of the busy workloads. The optional ones test only the leases.
 func busyTargets() []target {
@@ -220,6 +220,21 @@ func contentionTargets() []target {
 		list = append(list,
 			target{text: w.Name + ": throughput / etcd", value: rate(w.Name, clients), by: rate(w.Name, "etcd"), limit: speedup, atLeast: true},
 			target{text: w.Name + ": acquire p99 / etcd", value: p99(clients), by: p99("etcd"), limit: 1},
+		)
+	}
+	return list
+}
+
+// routedTargets returns the targets of empty routed calls, against a lock for each call.
+func routedTargets() []target {
+	var list []target
+	for _, workers := range suite.RoutedWorkers {
+		routed := fmt.Sprint("routed-", workers)
+		locked := fmt.Sprint("locked-", workers)
+		value := rate(routed, palisade)
+		list = append(list,
+			target{text: routed + ": throughput / etcd", value: value, by: rate(locked, "etcd"), limit: 8, atLeast: true},
+			target{text: routed + ": throughput / Redis", value: value, by: rate(locked, "redis"), limit: 1.5, atLeast: true},
 		)
 	}
 	return list

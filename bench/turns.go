@@ -107,6 +107,8 @@ func (r *run) planMeasurements(w suite.Workload, systems []driver.Driver) []*mea
 		case otherGroups && !slices.Contains([]string{"own", "one", "many", "hold"}, w.Family()):
 			// Other numbers of groups are compared only for their throughput.
 		case previous && !slices.Contains(previousFamilies, w.Family()):
+		case previous && w.Routed:
+			// An earlier build may have no router.
 		case w.Systems != nil && !slices.Contains(w.Systems, kind):
 		case w.TLS && !slices.Contains([]string{"palisade", "clients", "etcd"}, kind):
 			r.skip(Skip{System: name, Workload: w.Name, Reason: "the driver has no TLS"})

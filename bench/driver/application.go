@@ -47,6 +47,8 @@ const applicationRole = "application"
 type applicationService struct {
 	// acquire is nil without a lock system.
 	acquire func(ctx context.Context, key string) (Lease, error)
+	// call, if set, takes the place of each pair.
+	call func(ctx context.Context) error
 
 	config      ApplicationConfig
 	heap        []*heapObject
@@ -100,6 +102,9 @@ func (s *applicationService) PrepareApplication(cfg ApplicationConfig, _ *proces
 func (s *applicationService) RunApplication(_ process.Empty, _ *process.Empty) error {
 	s.idle, s.total = processorTimes()
 	s.application = loadgen.RunApplication(s.config.Plan, func(ctx context.Context, key string) (func(context.Context) error, error) {
+		if s.call != nil {
+			return func(context.Context) error { return nil }, s.call(ctx)
+		}
 		lease, err := s.acquire(ctx, key)
 		if err != nil {
 			return nil, err

@@ -65,6 +65,8 @@ type Config struct {
 	// LogBandwidth limits the Raft log of each Palisade member, in bytes per second. Zero means
 	// no limit.
 	LogBandwidth int
+	// Routed makes each Palisade member serve a share of the accounts; see Caller.
+	Routed bool
 	// TLS enables mutual TLS on all connections. Only the palisade, clients and etcd drivers
 	// support it.
 	TLS bool

@@ -37,6 +37,8 @@ type palisadeCluster struct {
 	tags           []string // result of Tags, once known
 
 	proxies []func() // stop functions; nil unless Config.Delay is set
+
+	database *database // nil until the first update or Transact
 }
 
 // Palisade starts Palisade clusters.
@@ -150,6 +152,11 @@ func openPalisade(ctx context.Context, s Config) (*palisadeCluster, error) {
 	if err := c.waitSettled(ctx); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
+	if s.Routed {
+		if err := c.startRouters(ctx); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+	}
 	for range s.ClientProcesses {
 		if err := c.startClient(ctx); err != nil {
 			return nil, errors.Join(err, c.Close())
@@ -225,6 +232,9 @@ func (c *palisadeCluster) Close() error {
 	var err error
 	for _, p := range c.clients {
 		err = errors.Join(err, p.Kill()) // a clean shutdown would wait for the release of every lease
+	}
+	if c.database != nil {
+		err = errors.Join(err, c.database.close())
 	}
 	return errors.Join(err, process.StopAll(c.nodes, syscall.SIGTERM))
 }

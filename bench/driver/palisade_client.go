@@ -55,8 +55,6 @@ type palisadeClientCluster struct {
 	clients []*coordinator.Coordinator
 	pools   []*loadgen.Pool
 	spares  int // opened so far
-
-	database *database // nil until the first Transact
 }
 
 // Pools implements Cluster.
@@ -70,9 +68,6 @@ func (c *palisadeClientCluster) Close() error {
 	err := loadgen.CloseAll(c.pools)
 	for _, client := range c.clients {
 		err = errors.Join(err, client.Close())
-	}
-	if c.database != nil {
-		err = errors.Join(err, c.database.close())
 	}
 	return errors.Join(err, c.members.Close())
 }

@@ -47,14 +47,10 @@ type Transactor interface {
 
 // Transact implements Transactor.
 func (c *palisadeClientCluster) Transact(ctx context.Context, tx Transaction, p loadgen.Plan) (loadgen.Result, error) {
-	if c.database == nil {
-		opened, err := openDatabase(ctx, filepath.Dir(c.members.dir))
-		if err != nil {
-			return loadgen.Result{}, err
-		}
-		c.database = opened
+	if err := c.members.startDatabase(ctx); err != nil {
+		return loadgen.Result{}, err
 	}
-	db := c.database.db
+	db := c.members.database.db
 	// With a single attempt, the guard cannot hide a conflict.
 	guard, err := sqlfence.New(db, sqlfence.PostgreSQL, sqlfence.Config{Isolation: tx.Isolation, MaxAttempts: 1})
 	if err != nil {
@@ -75,10 +71,19 @@ func (c *palisadeClientCluster) Transact(ctx context.Context, tx Transaction, p 
 	return result, errors.Join(err, pool.Close(), held.Release(ctx))
 }
 
-// database is a PostgreSQL server with the tables of the fenced workloads.
+// startDatabase sets c.database, unless that is already running.
+func (c *palisadeCluster) startDatabase(ctx context.Context) (err error) {
+	if c.database == nil {
+		c.database, err = openDatabase(ctx, filepath.Dir(c.dir))
+	}
+	return err
+}
+
+// database is a PostgreSQL server with the tables of the fenced and update workloads.
 type database struct {
 	dir    string
 	server Cluster
+	url    string
 	db     *sql.DB
 }
 
@@ -92,12 +97,13 @@ func openDatabase(ctx context.Context, parent string) (*database, error) {
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
-	db, err := sql.Open("pgx", postgresURL(server.(*singleServer).ports.Address(0)))
+	url := postgresURL(server.(*singleServer).ports.Address(0))
+	db, err := sql.Open("pgx", url)
 	if err != nil {
 		return nil, errors.Join(err, server.Close(), os.RemoveAll(dir))
 	}
 	db.SetMaxIdleConns(postgresMaxConnections)
-	d := &database{dir: dir, server: server, db: db}
+	d := &database{dir: dir, server: server, url: url, db: db}
 	_, err = db.ExecContext(ctx, `CREATE TABLE account (id int PRIMARY KEY, balance bigint)`)
 	if err == nil {
 		err = sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL)

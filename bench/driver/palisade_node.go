@@ -37,7 +37,8 @@ type palisadeNode struct {
 	applicationService
 	node     *coordinator.Coordinator
 	load     heldLeases
-	throttle *throttle // nil in a client process
+	throttle *throttle       // nil in a client process
+	accounts *accountService // nil without Config.Routed
 }
 
 // newPalisadeNode returns an unopened node.

@@ -71,6 +71,14 @@ func BusyWorkloads() []Workload {
 	)
 }
 
+// busyRouted is like busy-70pct, with an empty routed call in place of each pair.
+func busyRouted() Workload {
+	w := busy{utilization: 0.7}.workload("busy-70pct-routed", "route calls while they are 70% busy with requests")
+	w.Systems = membersOnly
+	w.Routed = true
+	return w
+}
+
 func (b busy) workload(name, activity string) Workload {
 	return Workload{
 		Name:        name,

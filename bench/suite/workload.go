@@ -29,9 +29,10 @@ type Workload struct {
 	Groups int
 	// Members and ClientProcesses size the cluster; see driver.Config.
 	Members, ClientProcesses int
-	// TLS, ClientPerWorker, Delay and LogBandwidth set those fields of driver.Config.
+	// TLS, ClientPerWorker, Routed, Delay and LogBandwidth set those fields of driver.Config.
 	TLS             bool
 	ClientPerWorker bool
+	Routed          bool
 	Delay           time.Duration
 	LogBandwidth    int
 	// Long workloads need seconds for a turn, so they run in fewer rounds.
@@ -51,7 +52,7 @@ type Workload struct {
 func (w Workload) Config() driver.Config {
 	return driver.Config{
 		Groups: w.Groups, Members: w.Members, ClientProcesses: w.ClientProcesses,
-		TLS: w.TLS, ClientPerWorker: w.ClientPerWorker, Delay: w.Delay, LogBandwidth: w.LogBandwidth,
+		TLS: w.TLS, ClientPerWorker: w.ClientPerWorker, Routed: w.Routed, Delay: w.Delay, LogBandwidth: w.LogBandwidth,
 	}
 }
 
@@ -120,7 +121,8 @@ func All() []Workload {
 		delayed(onEveryMember, 1), delayed(onEveryMember, delayGroups),
 		idle(0), idle(32),
 		leases(), listPages(), spares(),
-	}, ContentionWorkloads(), fencedWorkloads(), holderWorkloads(), memoryWorkloads(), noisyWorkloads(), BusyWorkloads())
+	}, ContentionWorkloads(), routedWorkloads(), fencedWorkloads(), holderWorkloads(), memoryWorkloads(),
+		noisyWorkloads(), BusyWorkloads(), []Workload{busyRouted()})
 }
 
 // Select returns the workloads in a comma-separated list, or all workloads if the
@@ -228,6 +230,7 @@ var (
 // Metrics lists all metrics in table order.
 var Metrics = []Metric{
 	PairsPerSecond, AcquireP50, AcquireP99, AcquireP999, LongestWait, ReleaseP50, ReleaseP99, ReleaseP999, MaxWorkerPairs, MinWorkerPairs,
+	LocalCalls,
 	ToNextGrant, ToNextGrantByTTL, LongestPause, FailedPairs, LogUse, CPU,
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, Rebuild, LeasesKept,
 	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient, Memory, CPUByClients, MemoryByClients, GrowthByClients,

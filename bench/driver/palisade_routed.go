@@ -1,0 +1,160 @@
+package driver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/bench/loadgen"
+	"github.com/palisade-go/palisade/bench/process"
+)
+
+// This file controls a cluster with Config.Routed. palisade_router.go has the members' side.
+
+// Call is what a worker of such a cluster does in place of an acquire, for one of
+// loadgen.AccountCount accounts.
+type Call string
+
+// The kinds of Call. An update is a transaction that increments the account's row in PostgreSQL.
+const (
+	RoutedCount    Call = "count"    // the owner increments a counter in memory
+	RoutedUpdate   Call = "routed"   // RoutedCount around an update with Guard.DoConcurrent
+	LockedUpdate   Call = "lock"     // an update with sqlfence.Fence, under a new lease
+	AdvisoryUpdate Call = "advisory" // an update under an advisory lock
+	routedNothing  Call = "nothing"  // the owner returns at once
+)
+
+// IsRouted reports whether the call runs in the member that owns its account.
+func (c Call) IsRouted() bool { return c != LockedUpdate && c != AdvisoryUpdate }
+
+// IsUpdate reports whether the call needs PostgreSQL.
+func (c Call) IsUpdate() bool { return c != RoutedCount && c != routedNothing }
+
+// Caller is a Cluster that supports the routed and update workloads, given Config.Routed.
+type Caller interface {
+	// SelectCall sets the call that the pools' workers make. The first update starts PostgreSQL.
+	SelectCall(ctx context.Context, call Call) error
+	// CheckCalls returns an error unless each call since SelectCall has taken effect once, and the
+	// routed calls for each account took turns. It returns the fraction that was not forwarded.
+	CheckCalls(ctx context.Context, call Call) (local float64, err error)
+}
+
+// Tally holds a member's counts since SelectCall.
+type Tally struct {
+	// Returned counts the successful calls of its workers, and Forwarded those that ran elsewhere.
+	Returned, Forwarded uint64
+	// Counters holds the counter of each account.
+	Counters [loadgen.AccountCount]uint64
+}
+
+// startRouters starts a router in each member, and waits until their shares are even.
+func (c *palisadeCluster) startRouters(ctx context.Context) error {
+	for _, node := range c.nodes {
+		if err := node.Call(ctx, "StartRouter", process.Empty{}, &process.Empty{}); err != nil {
+			return err
+		}
+	}
+	for {
+		shares, err := process.CallAll[int](ctx, c.nodes, "Share")
+		if err != nil {
+			return err
+		}
+		total := 0
+		for _, share := range shares {
+			total += share
+		}
+		if total == routedPartitions && slices.Max(shares)-slices.Min(shares) <= 1 {
+			return nil
+		}
+		time.Sleep(settleInterval)
+	}
+}
+
+// SelectCall implements Caller.
+func (c *palisadeCluster) SelectCall(ctx context.Context, call Call) error {
+	if call.IsUpdate() {
+		if err := c.resetAccounts(ctx); err != nil {
+			return err
+		}
+	}
+	for _, node := range c.nodes {
+		if err := node.Call(ctx, "SelectCall", call, &process.Empty{}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// resetAccounts gives each account a row with a balance of zero.
+func (c *palisadeCluster) resetAccounts(ctx context.Context) error {
+	if c.database == nil {
+		if err := c.startDatabase(ctx); err != nil {
+			return err
+		}
+		for _, node := range c.nodes {
+			if err := node.Call(ctx, "ConnectDatabase", c.database.url, &process.Empty{}); err != nil {
+				return err
+			}
+		}
+	}
+	const reset = `INSERT INTO account SELECT generate_series(0, $1::int - 1), 0
+		ON CONFLICT (id) DO UPDATE SET balance = 0`
+	_, err := c.database.db.ExecContext(ctx, reset, loadgen.AccountCount)
+	return err
+}
+
+// CheckCalls implements Caller.
+func (c *palisadeCluster) CheckCalls(ctx context.Context, call Call) (local float64, err error) {
+	tallies, err := process.CallAll[Tally](ctx, c.nodes, "Tally")
+	if err != nil {
+		return 0, err
+	}
+	var returned, forwarded uint64
+	for _, t := range tallies {
+		returned += t.Returned
+		forwarded += t.Forwarded
+	}
+	if call.IsRouted() {
+		err = checkCounters(tallies, returned)
+	}
+	if call.IsUpdate() {
+		err = errors.Join(err, c.checkBalances(ctx, returned))
+	}
+	return 1 - float64(forwarded)/float64(returned), err
+}
+
+// checkCounters returns an error unless one member has counted all calls for each account, and the
+// counters add up to calls. Two calls that overlap increment their counter only once.
+func checkCounters(tallies []Tally, calls uint64) error {
+	var counted uint64
+	for account := range loadgen.AccountCount {
+		owners := 0
+		for i := range tallies {
+			if count := tallies[i].Counters[account]; count > 0 {
+				counted += count
+				owners++
+			}
+		}
+		if owners > 1 {
+			return fmt.Errorf("%d members ran calls for account %d", owners, account)
+		}
+	}
+	if counted != calls {
+		return fmt.Errorf("%d calls returned, but the counters add up to %d", calls, counted)
+	}
+	return nil
+}
+
+// checkBalances returns an error unless the balances add up to calls.
+func (c *palisadeCluster) checkBalances(ctx context.Context, calls uint64) error {
+	var total uint64
+	if err := c.database.db.QueryRowContext(ctx, `SELECT sum(balance) FROM account`).Scan(&total); err != nil {
+		return err
+	}
+	if total != calls {
+		return fmt.Errorf("%d calls returned, but the balances add up to %d", calls, total)
+	}
+	return nil
+}
