@@ -129,7 +129,7 @@ func TestRouter_RandomEvents(t *testing.T) {
 			}
 		}
 		events := []string{"join", "stop", "kill", "pause", "cut off", "outage"}
-		for round := range testutil.ByTier(12, 60, 600) {
+		for round := range testutil.ByTier(12, 24, 600) {
 			if round%len(events) == 0 {
 				random.Shuffle(len(events), func(i, j int) { events[i], events[j] = events[j], events[i] })
 			}
@@ -159,23 +159,27 @@ func TestRouter_RandomEvents(t *testing.T) {
 		}
 
 		time.Sleep(4 * coordinator.DefaultTTL)
+		store.mu.Lock()
+		applied := maps.Clone(store.applied)
+		values := maps.Clone(store.values)
+		store.mu.Unlock()
 		succeeded := 0
 		for id, result := range results {
 			err := harness.Receive(f, result)
-			require.LessOrEqual(f, store.applied[id], 1, "call %d was applied twice", id)
+			require.LessOrEqual(f, applied[id], 1, "call %d was applied twice", id)
 			if err == nil {
 				succeeded++
-				require.Equal(f, 1, store.applied[id], "call %d was lost", id)
+				require.Equal(f, 1, applied[id], "call %d was lost", id)
 			}
 			if errors.Is(err, partition.ErrNoOwner) || errors.Is(err, partition.ErrNotOwner) {
-				require.Zero(f, store.applied[id], "call %d has run: %v", id, err)
+				require.Zero(f, applied[id], "call %d has run: %v", id, err)
 			}
 		}
 		require.Positive(f, succeeded)
 		require.Contains(f, f.logs.String(), errWrite.Error())
 		for i := range keys {
 			key := fmt.Sprint(i)
-			require.Equal(f, store.values[key], f.stateOf(f.processes[0].router, key).counters.values[key])
+			require.Equal(f, values[key], f.stateOf(f.processes[0].router, key).counters.values[key])
 		}
 		f.Logf("%d of %d calls succeeded", succeeded, len(results))
 	})

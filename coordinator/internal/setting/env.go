@@ -223,8 +223,8 @@ func (e *Env) CheckPolicyVariable() {
 }
 
 // suggestsPolicyFile reports whether an unknown variable seems to be meant for the policy file. It
-// judges by the value too, which finds any misspelling of the name, as in PALISADE_POLCY_FILE. A
-// name that only contains the word, such as PALISADE_IMAGE_PULL_POLICY, is likely another tool's.
+// judges by the value too, which finds a misspelled name such as PALISADE_POLCY_FILE. A name
+// that only contains the word, such as PALISADE_IMAGE_PULL_POLICY, is likely another tool's.
 func suggestsPolicyFile(name, value string) bool {
 	const stem = Prefix + "POLIC" // of POLICY and POLICIES
 	value, _ = CutShellSyntax(value)
