@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -26,8 +27,7 @@ import (
 // This file has the recipe "A job that must run" in docs/locks.md. It is in this module because its
 // tests need both a cluster and a database.
 
-// runJob commits work once for each period after start, until ctx is done. A period that begins
-// at from ends at next(from). work does the slow part, and save writes its results.
+// runJob commits work once for each period after start, until ctx is done.
 func runJob(ctx context.Context, c *coordinator.Coordinator, guard *sqlfence.Guard[*sql.Tx], name string,
 	start time.Time, next func(time.Time) time.Time,
 	work func(ctx context.Context, from, to time.Time) (save func(context.Context, *sql.Tx) error, err error)) {
@@ -40,9 +40,9 @@ func runJob(ctx context.Context, c *coordinator.Coordinator, guard *sqlfence.Gua
 		if err != nil {
 			return fmt.Errorf("read the job's row in the table jobs: %w", err)
 		}
-		from := time.Unix(0, max(start.UnixNano(), finished)).In(start.Location())
+		from := slices.MaxFunc([]time.Time{start, time.Unix(0, finished)}, time.Time.Compare).In(start.Location())
 		to := next(from)
-		if start.IsZero() || !to.After(from) {
+		if start.Unix() < 0 || !to.After(from) {
 			return fmt.Errorf("invalid period from %v to %v: set start, and make next return a later time", from, to)
 		}
 		if time.Now().Before(to) || lease.Token() < token.At(to) { // tokens follow the members' clocks
@@ -53,24 +53,26 @@ func runJob(ctx context.Context, c *coordinator.Coordinator, guard *sqlfence.Gua
 			return err
 		}
 		return guard.Do(ctx, lease, func(ctx context.Context, tx *sql.Tx) error {
-			if _, err := tx.ExecContext(ctx, `UPDATE jobs SET finished = $1 WHERE name = $2`, to.UnixNano(), name); err != nil {
+			result, err := tx.ExecContext(ctx, `UPDATE jobs SET finished = $1 WHERE name = $2 AND finished = $3`, to.UnixNano(), name, finished)
+			if err != nil {
 				return err
+			}
+			if rows, _ := result.RowsAffected(); rows != 1 { // as after a failover that has lost commits
+				return errors.New("the job's row has changed during the work")
 			}
 			return save(ctx, tx)
 		})
 	}
 
-	checks := time.NewTicker(time.Minute)
 	for ctx.Err() == nil {
-		err := c.Do(ctx, name, runNext)
-		if err == nil {
+		switch err := c.Do(ctx, name, runNext); {
+		case err == nil:
 			continue // the next period may be due too
-		}
-		if !errors.Is(err, errNotDue) && ctx.Err() == nil {
+		case !errors.Is(err, errNotDue) && ctx.Err() == nil:
 			slog.Error("job failed", "job", name, "err", err)
 		}
 		select {
-		case <-checks.C:
+		case <-time.After(time.Minute):
 		case <-ctx.Done():
 		}
 	}
@@ -397,4 +399,29 @@ func TestRunJob_HolderPausesDuringUpload(t *testing.T) {
 			require.Contains(b, b.logs.String(), token.ErrStale.Error())
 		})
 	}
+}
+
+// An asynchronous failover of the database undoes January while February's upload runs.
+func TestRunJob_DatabaseLosesCommit(t *testing.T) {
+	runBillingTest(t, "2030-03-02 00:00", func(b *billingTest) {
+		uploads := 0
+		b.startProcess(steps{upload: func(*locktest.Node) error {
+			uploads++
+			if uploads != 2 {
+				return nil
+			}
+			_, err := b.db.ExecContext(b.Context(), `UPDATE jobs SET finished = 0; DELETE FROM bills`)
+			return err
+		}})
+		b.requireBills(90*time.Second, january, "Feb 1 00:00 to Mar 1 00:00")
+	})
+}
+
+// Its time in nanoseconds overflows.
+func TestRunJob_DistantStart(t *testing.T) {
+	runBillingTest(t, "2030-02-01 00:00", func(b *billingTest) {
+		b.start = b.at("2300-01-01 00:00")
+		b.startProcess(steps{})
+		b.requireBills(5 * time.Second)
+	})
 }
