@@ -40,9 +40,13 @@
 // A read is a request for which [Config.Safe] reports true. A read without a token
 // is passed through unchecked. A read with a token is rejected if the token is
 // stale and otherwise raises the fence. Once a holder has read through its
-// Transport, earlier holders can therefore no longer write. The guard adds "Vary: Fencing-Token" to
-// the response to every read, so that a cache does not answer in its place. A [Transport] refuses
-// content that comes without its token.
+// Transport, earlier holders can therefore no longer write. A [Transport] refuses content that
+// comes without its token.
+//
+// So that a cache does not answer in its place, the guard adds "Vary: Fencing-Token" to the
+// response to every read. If the read has a token, it also sends "Cache-Control: no-store" in place
+// of the handler's value. A handler can replace these headers only if the read has no token, or by
+// bypassing the guard's ResponseWriter, as in Gin.
 //
 // A read with "Fencing-Shared: true" (see [Transport.Shared]) is checked but does
 // not raise the fence. Its handler runs with the resource locked, so shared reads

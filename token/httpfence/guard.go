@@ -213,9 +213,14 @@ func (g *Guard) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r = protectHeaders(r)
 		x := &exchange{Guard: g, next: next}
-		if x.serve(w, r) {
-			next.ServeHTTP(w, r)
+		if !x.serve(w, r) {
+			return
 		}
+		if x.reader != nil {
+			x.reader.serve(next, r)
+			return
+		}
+		next.ServeHTTP(w, r)
 	})
 }
 

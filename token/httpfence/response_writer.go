@@ -81,8 +81,8 @@ func (w *streamWriter) begin(status int) {
 	}
 }
 
-// setToken sets the token header for a response with the given status. The handler may have changed
-// or removed the header.
+// setToken sets the token header for a response with the given status. For a shared read, it also
+// forbids caching. The handler may have changed or removed those headers.
 //
 // After a panic, only an error status gets the token. A recovery middleware may just log the panic,
 // or send a page with status 200. With the token, a Transport would take that for a success.
@@ -93,6 +93,9 @@ func (w *streamWriter) setToken(status int) {
 		w.Header().Del(TokenHeader)
 	default:
 		w.Header().Set(TokenHeader, w.token.String())
+		if !w.isWrite {
+			forbidCaching(w.Header())
+		}
 	}
 }
 

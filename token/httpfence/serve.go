@@ -29,6 +29,7 @@ type exchange struct {
 	reservation *reservation    // until the resource is locked
 	isRunning   bool            // the request counts against Config.MaxRequests
 	bodyBytes   int
+	reader      *readWriter // set once a read under an exclusive lease has passed the check
 
 	// notify, if set, calls Config.OnStale or Config.Logger. They may block, so it
 	// runs only after the request has released everything.
@@ -45,9 +46,7 @@ func (x *exchange) serve(w http.ResponseWriter, r *http.Request) (proceed bool) 
 		return false
 	}
 	if safe {
-		// A cache must not answer a holder's read with the response to anyone else's, even to one
-		// without a token. See RFC 9110, section 12.5.5.
-		w.Header().Add("Vary", TokenHeader)
+		varyByToken(w.Header())
 	}
 	shared := len(r.Header.Values(SharedHeader)) > 0
 	if safe && !shared && len(r.Header.Values(TokenHeader)) == 0 {
@@ -156,7 +155,7 @@ func (x *exchange) serveRead(w http.ResponseWriter, r *http.Request, write token
 	if err := x.accept(r.Context(), write); err != nil {
 		return x.reject(write, err)
 	}
-	w.Header().Set(TokenHeader, write.Token.String())
+	x.reader = &readWriter{ResponseWriter: w, token: write.Token}
 	return nil
 }
 
