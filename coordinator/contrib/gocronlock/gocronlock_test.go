@@ -107,6 +107,8 @@ func TestLocker_ReportsTicksThatAreTooClose(t *testing.T) {
 	for name, tc := range map[string]struct {
 		schedules []string // of jobs that have no name
 		duration  time.Duration
+		hourly    bool // the Locker's interval is an hour, and not a minute
+		runAtOnce bool // each job also runs when its scheduler starts
 		reported  bool
 	}{
 		"one job":              {schedules: []string{everyMinute}},
@@ -115,6 +117,14 @@ func TestLocker_ReportsTicksThatAreTooClose(t *testing.T) {
 		"two jobs 10 s apart":  {schedules: []string{everyMinute, "10 * * * * *"}, reported: true},
 		"job due too often":    {schedules: []string{"*/10 * * * * *"}, reported: true},
 		"job due at each hold": {schedules: []string{"*/30 * * * * *"}, reported: true},
+
+		"one slow hourly job": {schedules: []string{"0 1 * * * *"}, duration: 90 * time.Minute, hourly: true},
+		"hourly job that also runs at the start": {
+			schedules: []string{"0 10 * * * *"}, hourly: true, runAtOnce: true,
+		},
+		"two hourly jobs 10 min apart": {
+			schedules: []string{"0 1 * * * *", "0 11 * * * *"}, duration: 15 * time.Minute, hourly: true, reported: true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -129,17 +139,26 @@ func TestLocker_ReportsTicksThatAreTooClose(t *testing.T) {
 					case <-ctx.Done():
 					}
 				})
+				interval := time.Minute
+				if tc.hourly {
+					interval = time.Hour
+				}
+				var opts []gocron.JobOption
+				if tc.runAtOnce {
+					opts = append(opts, gocron.WithStartAt(gocron.WithStartImmediately()))
+				}
 				for range 2 {
-					s, err := gocron.NewScheduler(gocron.WithDistributedLocker(newLocker(t, c, time.Minute)))
+					locker := newLocker(t, c, interval)
+					s, err := gocron.NewScheduler(gocron.WithDistributedLocker(locker), gocron.WithLocation(time.UTC))
 					require.NoError(t, err)
 					defer func() { require.NoError(t, s.Shutdown()) }()
 					for _, schedule := range tc.schedules {
-						_, err := s.NewJob(gocron.CronJob(schedule, true), task)
+						_, err := s.NewJob(gocron.CronJob(schedule, true), task, opts...)
 						require.NoError(t, err)
 					}
 					s.Start()
 				}
-				time.Sleep(3*time.Minute + 5*time.Second)
+				time.Sleep(2*interval + time.Minute + 5*time.Second)
 
 				require.GreaterOrEqual(t, runs.Load(), int32(2))
 				require.Equal(t, tc.reported, strings.Contains(log.String(), "WithName"), log.String())

@@ -41,6 +41,7 @@ type Locker struct {
 	opts    []coordinator.AcquireOption
 	timeout time.Duration
 	minGap  time.Duration // between two ticks of one name
+	runGap  time.Duration // between the start of a run and the next tick of its name
 
 	mu     sync.Mutex
 	runs   map[string]*run // by job name, from the start of Lock
@@ -90,6 +91,8 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 		timeout: hold * 3 / 4,
 		// Another scheduler's hold can begin a quarter later than this one's tick.
 		minGap: hold * 5 / 4,
+		// A tick can be late by an eighth of the interval. The rest is a margin.
+		runGap: interval - interval/4,
 		runs:   map[string]*run{},
 		recent: map[string]int{},
 	}, nil
@@ -103,8 +106,9 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 // so Lock logs all but ErrLocked and a cancellation to the Coordinator's Logger.
 //
 // Lock also logs an error if it returns ErrLocked for a name that it was given less than 1.25 holds
-// earlier. Then two jobs share the name, or a job is due more often than the Locker's interval, or
-// [gocron.Job.RunNow] has closely followed a tick.
+// earlier, or whose current run it began less than three quarters of the interval earlier. Then two
+// jobs share the name, or a job is due more often than the Locker's interval, or
+// [gocron.Job.RunNow] was called close to a tick.
 func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 	name = strings.Clone(name)
 	tooSoon := l.noteCall(name)
@@ -116,11 +120,16 @@ func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 	return lock, err
 }
 
-// noteCall records a call of Lock, and reports whether another had the same name within minGap.
+// noteCall records a call of Lock, and reports whether another had the same name within minGap, or
+// began within runGap and is still running.
 //
 // ErrLocked alone is normal, because all schedulers but one get it at each tick. But gocron calls
 // every scheduler's locker at every tick. So each Locker sees two ticks that are too close,
 // whichever scheduler has won the first.
+//
+// A long run also excludes ticks after its hold. Only the Locker that has the run reports those.
+// The others cannot tell them from a tick that they have lost after an extra run, such as one at
+// the start of the process.
 func (l *Locker) noteCall(name string) (tooSoon bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -133,13 +142,15 @@ func (l *Locker) noteCall(name string) (tooSoon bool) {
 			delete(l.recent, name)
 		}
 	})
-	return l.recent[name] > 1
+	current := l.runs[name]
+	overlaps := current != nil && time.Since(current.start) < l.runGap
+	return l.recent[name] > 1 || overlaps
 }
 
 // lock begins a run of the named job, and acquires its key.
 func (l *Locker) lock(ctx context.Context, name string) (gocron.Lock, error) {
-	deadline := time.Now().Add(l.timeout)
-	r := &run{locker: l, name: name}
+	r := &run{locker: l, name: name, start: time.Now()}
+	deadline := r.start.Add(l.timeout)
 	if err := l.begin(r); err != nil {
 		return nil, err
 	}
@@ -210,6 +221,7 @@ func (l *Locker) Lease(name string) *coordinator.Lease {
 type run struct {
 	locker *Locker
 	name   string
+	start  time.Time
 	lease  *coordinator.Lease // nil during Lock; guarded by locker.mu until then
 }
 
