@@ -33,18 +33,64 @@ func Check(ctx context.Context, store Store) error {
 	return nil
 }
 
-// checkGrace is how long a guard's check continues after the call that started it has given up. It
-// is limited, because a request that hangs would otherwise block the guard's writes for good.
-const checkGrace = 30 * time.Second
+// checkRequestTimeout is how long a guard's check waits for each answer of the store, once the call
+// that started it has given up. Without a limit, a request that hangs would block the guard's
+// writes for good. A limit on the whole check would have to be long enough for a slow store, and
+// all writes would fail for that long.
+const checkRequestTimeout = 3 * time.Second
 
 // sharedCheck is a run of Check for which several calls can wait.
 type sharedCheck struct {
-	cancel context.CancelFunc
-	done   chan struct{}
+	cancel   context.CancelFunc
+	answered chan struct{} // signals that a request has ended
+	done     chan struct{}
 
 	// Set before done is closed.
 	err       error
-	abandoned bool // checkGrace has passed, so err says nothing about the store
+	abandoned bool // checkRequestTimeout has passed, so err says nothing about the store
+}
+
+// cancelIfStalled cancels c if no request ends for checkRequestTimeout. It blocks until then, or
+// until c is done.
+func (c *sharedCheck) cancelIfStalled() {
+	for {
+		select {
+		case <-c.answered:
+		case <-c.done:
+			return
+		case <-time.After(checkRequestTimeout):
+			c.cancel()
+			return
+		}
+	}
+}
+
+// watchedStore signals the end of each request that Check makes.
+type watchedStore struct {
+	Store
+	answered chan<- struct{}
+}
+
+func (s watchedStore) signal() {
+	select {
+	case s.answered <- struct{}{}:
+	default:
+	}
+}
+
+func (s watchedStore) Get(ctx context.Context, name Name) (Object, error) {
+	defer s.signal()
+	return s.Store.Get(ctx, name)
+}
+
+func (s watchedStore) PutIf(ctx context.Context, name Name, body []byte, match ETag) (ETag, error) {
+	defer s.signal()
+	return s.Store.PutIf(ctx, name, body, match)
+}
+
+func (s watchedStore) Remove(ctx context.Context, name Name) error {
+	defer s.signal()
+	return s.Store.Remove(ctx, name)
 }
 
 // checkStore waits for Check unless the store has passed it. A failure is not remembered, because
@@ -65,7 +111,7 @@ func (g *Guard) checkStore(ctx context.Context) error {
 			}
 		case <-ctx.Done():
 			if started {
-				time.AfterFunc(checkGrace, check.cancel)
+				go check.cancelIfStalled()
 			}
 			return fmt.Errorf("check of the store: %w", contextError(ctx))
 		}
@@ -81,7 +127,7 @@ func (g *Guard) joinCheck(ctx context.Context) (_ *sharedCheck, started bool) {
 		return g.checking, false
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	g.checking = &sharedCheck{cancel: cancel, done: make(chan struct{})}
+	g.checking = &sharedCheck{cancel: cancel, answered: make(chan struct{}, 1), done: make(chan struct{})}
 	go g.runCheck(ctx, g.checking)
 	return g.checking, true
 }
@@ -100,7 +146,7 @@ func (g *Guard) runCheck(ctx context.Context, check *sharedCheck) {
 			g.checking = nil
 		}
 	}()
-	check.err = Check(ctx, g.store)
+	check.err = Check(ctx, watchedStore{g.store, check.answered})
 	check.abandoned = ctx.Err() != nil
 	g.checked.Store(check.err == nil)
 }

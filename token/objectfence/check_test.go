@@ -217,8 +217,32 @@ func TestGuard_ReplacesCheckThatHangs(t *testing.T) {
 
 		start := time.Now()
 		require.NoError(t, g.Accept(t.Context(), w))
-		require.LessOrEqual(t, time.Since(start), 30*time.Second)
+		require.LessOrEqual(t, time.Since(start), 3*time.Second)
 	})
+}
+
+func TestGuard_CheckWaitsForSlowStore(t *testing.T) {
+	for name, tc := range map[string]struct{ latency, firstTimeout, secondTimeout time.Duration }{
+		"no caller waits for a whole check": {2 * time.Second, 7500 * time.Millisecond, 7500 * time.Millisecond},
+		"a caller waits for slow requests":  {10 * time.Second, time.Second, 2 * time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				store := newMemStore()
+				g := newUncheckedGuard(t, refusingStore{store, func(ETag) error {
+					time.Sleep(tc.latency)
+					return nil
+				}})
+				accept := func(timeout time.Duration) error {
+					ctx, cancel := context.WithTimeout(t.Context(), timeout)
+					defer cancel()
+					return g.Accept(ctx, token.Write{Resource: "r", Token: 5})
+				}
+				require.ErrorIs(t, accept(tc.firstTimeout), context.DeadlineExceeded)
+				require.NoError(t, accept(tc.secondTimeout))
+			})
+		})
+	}
 }
 
 func TestGuard_ReturnsPanicOfCheck(t *testing.T) {

@@ -28,12 +28,20 @@
 //
 // Deleting a pointer or restoring it from a backup lowers its fence. Stop all writers during a
 // restore, and have each holder call [Guard.Accept] afterward. Delete the receipt objects that the
-// backup lacks. Until then, a keyed write returns [ErrCorrupt] unless its receipt is in the
-// pointer. The guard can miss the restore, and skip writes that it has undone, in two cases:
+// backup lacks. If the backup was taken during writes, also delete those that were archived at or
+// after the time that the error names. Until then, a keyed write returns [ErrCorrupt] unless its
+// receipt is in the pointer. The guard can miss the restore, and skip writes that it has undone, in
+// three cases:
 //
 //   - Receipts that were archived after the backup have been pruned.
 //   - The first keyed write finds no receipt for its key, and either the backup has no receipts, or
-//     its newest one was archived by version 0.2.0 or with a MaxIdempotencyKeys of 1.
+//     its newest one was archived by version 0.2.0.
+//   - Version 0.2.0 archived the backup's newest receipt, and [Guard.ResetFence] was called after
+//     the backup.
+//
+// Older versions can leave a store that looks restored: 0.1.0 if it repeats a write whose receipt
+// is archived, and 0.2.0 if a swap fails while MaxIdempotencyKeys is 1 and the writers' clocks
+// differ. In that case, delete only the receipt object of the pointer's last operation.
 //
 // # Format
 //

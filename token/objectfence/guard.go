@@ -23,14 +23,18 @@ const (
 	MaxValueBytes = 1024
 )
 
+// minPointerReceipts keeps a write from dropping the pointer's newest receipt. Otherwise a writer
+// archives that receipt, its swap fails, and the next writer reports the copy as a restore.
+const minPointerReceipts = 2
+
 // Config configures a [Guard].
 type Config struct {
 	// Store holds the objects. Required.
 	Store Store
 	// MaxIdempotencyKeys is the number of receipts kept in a resource's pointer, which every call
 	// reads. Each older receipt moves to an object of its own, and stays until
-	// Guard.PruneReceiptsOf deletes it. Zero means DefaultMaxIdempotencyKeys, and the maximum is
-	// IdempotencyKeysLimit.
+	// Guard.PruneReceiptsOf deletes it. Zero means DefaultMaxIdempotencyKeys, 1 is treated as 2,
+	// and the maximum is IdempotencyKeysLimit.
 	MaxIdempotencyKeys int
 }
 
@@ -45,8 +49,9 @@ type Config struct {
 //
 // Until the store has passed [Check] once for this guard, each call that may change a pointer waits
 // for Check first, and returns its error. So reuse a guard. Concurrent calls share one check. It
-// has the context values of the call that started it, and continues for up to 30 seconds after that
-// call has given up. A guard that only reads needs no right to write.
+// has the context values of the call that started it. If that call gives up, the check continues
+// until the store leaves a request unanswered for 3 seconds. A call that is still waiting then
+// starts a new one. A guard that only reads needs no right to write.
 type Guard struct {
 	store   Store
 	maxKeys int
@@ -82,11 +87,8 @@ func New(config Config) (*Guard, error) {
 	if len(errs) > 0 {
 		return nil, errors.Join(errs...)
 	}
-	g := &Guard{store: config.Store, maxKeys: config.MaxIdempotencyKeys}
-	if g.maxKeys == 0 {
-		g.maxKeys = DefaultMaxIdempotencyKeys
-	}
-	return g, nil
+	maxKeys := cmp.Or(config.MaxIdempotencyKeys, DefaultMaxIdempotencyKeys)
+	return &Guard{store: config.Store, maxKeys: max(maxKeys, minPointerReceipts)}, nil
 }
 
 // Accept raises the fence of the lease's key to its token without changing the content. A new

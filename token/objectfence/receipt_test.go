@@ -17,8 +17,8 @@ func keyed(fence token.Token, n int) token.Write {
 	return token.Write{Resource: "r", Token: fence, IdempotencyKey: token.IdempotencyKey(fmt.Sprint("job ", n))}
 }
 
-// newArchivingGuard returns a guard whose pointers hold one receipt, and makes the first n keyed
-// writes with it.
+// newArchivingGuard returns a guard whose pointers hold one receipt, as version 0.2.0 allows, and
+// makes the first n keyed writes with it.
 func newArchivingGuard(t *testing.T, store Store, n int) *Guard {
 	g := newGuard(t, store)
 	g.maxKeys = 1

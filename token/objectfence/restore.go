@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 )
 
 // An archived receipt proves a write only if the pointer includes that write. Otherwise:
@@ -19,7 +20,7 @@ import (
 // checkNotRestored returns ErrCorrupt if the archive is ahead of p, and p is still current. found
 // is the archived receipt of the key that the caller has looked up, or nil if there is none.
 func (g *Guard) checkNotRestored(ctx context.Context, p pointer, found *archivedReceipt) error {
-	ahead, err := g.archiveIsAhead(ctx, p, found)
+	ahead, since, err := g.archiveIsAhead(ctx, p, found)
 	if err != nil || !ahead {
 		return err
 	}
@@ -30,32 +31,41 @@ func (g *Guard) checkNotRestored(ctx context.Context, p pointer, found *archived
 	if latest.newest().ID != p.newest().ID {
 		return nil // other writers have added receipts since p was read
 	}
+	remedy := fmt.Sprintf("delete the objects %s*", receiptPrefix(p.Resource))
+	if len(p.Operations) > 0 {
+		// A backup can hold receipts that are newer than its own pointer. Only their times identify
+		// those. The times come from different clocks, so the remedy uses them for nothing else.
+		remedy += fmt.Sprintf(` that the backup lacks; if it was taken during writes, `+
+			`also delete those whose field "archived" is %s or later`, since.Format(time.RFC3339Nano))
+	}
 	return fmt.Errorf("%w: the receipts of %.64q are newer than its pointer, so writes that a restore has undone "+
-		"would be skipped: delete the objects %s* that the backup lacks", ErrCorrupt, p.Resource, receiptPrefix(p.Resource))
+		"would be skipped: %s", ErrCorrupt, p.Resource, remedy)
 }
 
-// archiveIsAhead reports whether the archive shows a write that came after all receipts of p.
-func (g *Guard) archiveIsAhead(ctx context.Context, p pointer, found *archivedReceipt) (bool, error) {
+// archiveIsAhead reports whether the archive shows a write that came after all receipts of p. If
+// so, since is the time at which the newest receipt of p was archived, or zero if p has none.
+func (g *Guard) archiveIsAhead(ctx context.Context, p pointer, found *archivedReceipt) (ahead bool, since time.Time, _ error) {
 	if len(p.Operations) == 0 {
 		// A receipt leaves the pointer only to make room for another, so p has no archive.
-		return found != nil, nil
+		return found != nil, time.Time{}, nil
 	}
 	newest := p.newest()
 	archived, err := g.readArchived(ctx, p.Resource, receiptName(p.Resource, newest.ID))
 	switch {
 	case errors.Is(err, ErrNotFound):
-		return false, nil
+		return false, time.Time{}, nil
 	case err != nil:
-		return false, err
+		return false, time.Time{}, err
+	case archived.Followed:
+		// Ignore the copy's token, because ResetFence may have lowered it after the backup.
+		return true, archived.Archived, nil
 	case archived.Token < newest.Token:
 		// The copy is of an earlier write, which a release that ignores the archive has repeated.
-		return false, nil
-	case archived.Followed:
-		return true, nil
+		return false, time.Time{}, nil
 	}
-	// The copy alone proves nothing. A guard that keeps one receipt archives it before each swap,
-	// and that swap may have failed.
-	return found != nil && found.isAfter(archived), nil
+	// Version 0.2.0 wrote the copy, so it alone proves nothing. That version can keep one receipt,
+	// which it archives before each swap, and that swap may have failed.
+	return found != nil && found.isAfter(archived), archived.Archived, nil
 }
 
 // isAfter reports whether r left the pointer after other. It compares the tokens too, because the
