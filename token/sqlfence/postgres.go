@@ -176,10 +176,20 @@ func (postgres) restart(ctx context.Context, tx Conn) error {
 // is one second by default. So a long autovacuum would outlast every attempt. After a timeout, the
 // block therefore waits longer for the lock that a vacuum holds, which delays no writer. It keeps
 // that lock, so that no vacuum can start, and runs the statement again.
+//
+// If no session holds that lock, the block fails after the first timeout. Each run of the statement
+// delays writers, and with two runs in each attempt, a few processes would delay them constantly.
 const postgresAlter = `DO $$ BEGIN
 	SET LOCAL lock_timeout = '500ms';
 	%[1]s;
 EXCEPTION WHEN lock_not_available THEN
+	IF NOT EXISTS (
+		SELECT FROM pg_locks
+		WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
+		AND relation = 'palisade_operation'::regclass AND mode = 'ShareUpdateExclusiveLock' AND granted
+	) THEN
+		RAISE;
+	END IF;
 	PERFORM set_config('lock_timeout', (setting::bigint + 500)::text, true) FROM pg_settings WHERE name = 'deadlock_timeout';
 	LOCK TABLE palisade_operation IN SHARE UPDATE EXCLUSIVE MODE;
 	SET LOCAL lock_timeout = '500ms';

@@ -196,6 +196,32 @@ func TestMigrate_QueuesNoWriterBehindPausedHolder(t *testing.T) {
 	}
 }
 
+// Each wait for the table's exclusive lock delays writers, so only a vacuum justifies a second one.
+func TestMigrate_WaitsOnceWithoutVacuum(t *testing.T) {
+	f := newOldFixture(t, postgresAt(sql.LevelDefault))
+	paused, err := f.db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	defer paused.Rollback()
+	require.NoError(t, f.insertOldReceipt(t.Context(), paused, "paused"))
+
+	migrator := f.connect(t)
+	migrated := make(chan error, 1)
+	go func() { migrated <- sqlfence.Migrate(t.Context(), migrator, f.dialect) }()
+	const locks = ` FROM pg_locks WHERE relation = 'palisade_operation'::regclass AND `
+	var pid int64
+	testutil.Poll(t, "an attempt", func() bool {
+		pid = f.queryInt(t, `SELECT coalesce(max(pid), 0)`+locks+`NOT granted`)
+		return pid != 0
+	})
+	countActive := fmt.Sprintf(`SELECT count(*) FROM pg_stat_activity WHERE pid = %d AND state = 'active'`, pid)
+	for f.queryInt(t, countActive) > 0 {
+		require.Zero(t, f.queryInt(t, `SELECT count(*)`+locks+`mode = 'ShareUpdateExclusiveLock'`))
+		time.Sleep(10 * time.Millisecond)
+	}
+	require.NoError(t, paused.Commit())
+	require.NoError(t, <-migrated)
+}
+
 // The server is private, because the test makes its autovacuum start every second.
 func TestMigrate_CancelsAutovacuum(t *testing.T) {
 	s := newServer(t)
