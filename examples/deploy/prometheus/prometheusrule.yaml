@@ -345,6 +345,16 @@ spec:
             summary: Nodes of {{ $labels.job }} have reported stale writes for 15 minutes.
             runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepersistentstalewrites
 
+        # A move or a crash leaves a partition idle for seconds.
+        - alert: PalisadePartitionsIdle
+          expr: palisade_partitions_idle > 0
+          for: 5m
+          labels:
+            severity: critical
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} is not working on {{ $value }} of its partitions.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepartitionsidle
+
     - name: palisade-acquires
       rules:
         # The delay ignores brief failures during an election.
