@@ -68,7 +68,7 @@ func (w *workCall) err() error {
 
 // call calls work once, and reports any failure. It releases the lease only if work panics. The
 // metrics count the partition as idle until the call has lasted for trial.
-func (r *runner) call(c *claim, lease *coordinator.Lease, trial time.Duration) {
+func (r *runner) call(c *claim, lease *coordinator.Lease, trial time.Duration) *workCall {
 	counters := r.process.Partitions()
 	counters.Owned.Add(1)
 	context.AfterFunc(lease.Context(), func() { counters.Owned.Add(-1) })
@@ -110,6 +110,7 @@ func (r *runner) call(c *claim, lease *coordinator.Lease, trial time.Duration) {
 	err := r.work(ctx, c.partition, lease)
 	returned = true
 	r.report(c, call, lease, err)
+	return call
 }
 
 // report logs and counts the failure of a call of work that has returned err, if it has failed.

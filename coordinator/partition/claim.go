@@ -12,6 +12,9 @@ import (
 const (
 	minRestartDelay = 50 * time.Millisecond
 	maxRestartDelay = 5 * time.Second
+	// maxReloadDelay applies if a routed call has failed. The load has then succeeded, and the
+	// calls for all other keys of the partition are waiting.
+	maxReloadDelay = 500 * time.Millisecond
 )
 
 // lossDelay is how long a claim outlasts a lease that was lost, revoked, or released by work. It
@@ -50,11 +53,14 @@ func (r *runner) start(ctx context.Context, p int, lease *coordinator.Lease, end
 // For the same reason, a claim whose lease has ended is given up.
 func (r *runner) keep(c *claim, lease *coordinator.Lease) {
 	defer c.stop(nil)
-	backoff := wait.Backoff{Base: minRestartDelay, Limit: maxRestartDelay}
+	backoff := wait.Backoff{Base: minRestartDelay}
 	var trial time.Duration
 	for {
 		began := time.Now()
-		r.call(c, lease, trial)
+		backoff.Limit = maxRestartDelay
+		if call := r.call(c, lease, trial); call.err() != nil {
+			backoff.Limit = maxReloadDelay
+		}
 		lasted := time.Since(began)
 		if lasted > maxRestartDelay { // after a long run, this is a new failure
 			backoff.Reset()

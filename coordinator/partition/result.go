@@ -11,7 +11,8 @@ import (
 // and the partition does not load again. It may be wrapped, but has no effect in a list of errors.
 // Unchanged(nil) is nil.
 //
-// Do not use it for a failed write, which may have been applied.
+// Use it for a failed write only if that was certainly rolled back, as after the violation of a
+// constraint. After a timeout or a broken connection, the write may have been applied.
 func Unchanged(err error) error {
 	if err == nil {
 		return nil

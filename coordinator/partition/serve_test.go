@@ -160,6 +160,17 @@ func TestServe_CallFails(t *testing.T) {
 	}
 }
 
+func TestServe_FailingKeyDelaysOthersBriefly(t *testing.T) {
+	runServing(t, func(f *fixture, p *process, _ *state) {
+		for range 10 {
+			require.Equal(f, io.EOF, f.hold(f.Context(), p, "a").end(io.EOF))
+			began := time.Now()
+			f.stateOf(p.router, "b")
+			require.Less(f, time.Since(began), time.Second)
+		}
+	})
+}
+
 func TestServe_CallPanics(t *testing.T) {
 	runServing(t, func(f *fixture, p *process, s *state) {
 		require.PanicsWithValue(f, "bug", func() {
