@@ -129,23 +129,22 @@ func TestRun_SendsOnlyRenewalsWhenEven(t *testing.T) {
 	run(t, 1, 64, func(f *fixture) {
 		f.join(2)
 		f.settle(soon)
-
-		// The control holds a lease in every group, and watches a key.
-		control := f.cluster.AddClient()
-		for _, n := range f.ownedBy(f.processes[0]) {
-			lease, err := control.Coordinator().Acquire(f.Context(), fmt.Sprint("control/", n))
-			require.NoError(f, err)
-			defer lease.ReleaseAsync()
-		}
-		go func() {
-			for range control.Coordinator().Watch(f.Context(), "control/0") {
-			}
-		}()
 		time.Sleep(time.Minute)
 
-		expected := f.messages(control, time.Minute)
+		// A connection also carries messages that keep it alive. Their number depends on the gaps
+		// between the renewals, so it differs between processes, and cannot come from a control.
+		// Polling would add hundreds.
+		const (
+			groups       = 4
+			maxRenewals  = groups * (1 + uint64(4*time.Minute/coordinator.DefaultTTL))
+			maxKeepalive = uint64(50)
+		)
 		for _, p := range f.processes {
-			require.InEpsilon(f, expected, f.messages(p.Node, time.Minute), 0.2)
+			before := p.Coordinator().Status().Batches
+			messages := f.messages(p.Node, time.Minute)
+			batches := p.Coordinator().Status().Batches - before
+			require.LessOrEqual(f, batches, maxRenewals)
+			require.LessOrEqual(f, messages, batches+maxKeepalive)
 		}
 		require.Empty(f, f.started())
 	})
