@@ -131,9 +131,8 @@ func TestRun_SendsOnlyRenewalsWhenEven(t *testing.T) {
 		f.settle(soon)
 		time.Sleep(time.Minute)
 
-		// A connection also carries messages that keep it alive. Their number depends on the gaps
-		// between the renewals, so it differs between processes, and cannot come from a control.
-		// Polling would add hundreds.
+		// A process renews only in the groups in which it has won partitions, which need not be
+		// all. Its other messages keep the connection alive. Polling would add hundreds.
 		const (
 			groups       = 4
 			maxRenewals  = groups * (1 + uint64(4*time.Minute/coordinator.DefaultTTL))
