@@ -27,11 +27,20 @@ func checkAnswer(req *http.Request, resp *http.Response, repeated bool) error {
 //  3. The new holder writes its own increment of the value that it has read, and one is lost.
 func checkReadAnswer(req *http.Request, resp *http.Response) error {
 	fetches := req.Method == "" || req.Method == http.MethodGet || req.Method == http.MethodHead
-	if !fetches || !reportsState(resp.StatusCode) || hasToken(req, resp) {
+	if !fetches || !reportsState(resp.StatusCode) {
 		return nil
 	}
-	return fmt.Errorf("%w: status %d without the request's %s: a cache, a login page or a route without a guard has answered the read, "+
-		"or a gateway drops the header: guard the route, or use another client for it", ErrNoGuard, resp.StatusCode, TokenHeader)
+	const bypass = "bypass the cache for requests that have a " + TokenHeader
+	if !hasToken(req, resp) {
+		return fmt.Errorf("%w: status %d without the request's %s: a cache, a login page or a route without a guard has answered the read, "+
+			"the handler has panicked, or a gateway drops the header: %s, guard the route, or use another client for it",
+			ErrNoGuard, resp.StatusCode, TokenHeader, bypass)
+	}
+	if hasOtherNonce(req, resp) {
+		return fmt.Errorf("%w: status %d with the %s of another read: a cache has answered: %s",
+			ErrNoGuard, resp.StatusCode, NonceHeader, bypass)
+	}
+	return nil
 }
 
 // reportsState reports whether a read with this status tells a resource's content, or its absence.
@@ -46,6 +55,21 @@ func isSuccess(status int) bool {
 // hasToken reports whether resp carries the token of req.
 func hasToken(req *http.Request, resp *http.Response) bool {
 	return resp.Header.Get(TokenHeader) == req.Header.Get(TokenHeader)
+}
+
+// hasOtherNonce reports whether resp is the response to another read than req. The token does not
+// show that, because all reads of one holder have the same:
+//
+//  1. A holder reads a counter. A cache stores the response, because it ignores "no-store", or
+//     because a handler has replaced that header through Gin's ResponseWriter.
+//  2. The holder increments the counter, and reads it again.
+//  3. The cache answers with the old value and the right token, so the next increment is lost.
+//
+// A response without a nonce is accepted. The guard of an earlier release returns none, and all
+// reads would fail until it was upgraded.
+func hasOtherNonce(req *http.Request, resp *http.Response) bool {
+	nonce := resp.Header.Get(NonceHeader)
+	return nonce != "" && nonce != req.Header.Get(NonceHeader)
 }
 
 // checkWriteAnswer returns an error if resp neither proves that the write req is done, nor

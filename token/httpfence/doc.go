@@ -43,10 +43,11 @@
 // Transport, earlier holders can therefore no longer write. A [Transport] refuses content that
 // comes without its token.
 //
-// So that a cache does not answer in its place, the guard adds "Vary: Fencing-Token" to the
-// response to every read. If the read has a token, it also sends "Cache-Control: no-store" in place
-// of the handler's value. A handler can replace these headers only if the read has no token, or by
-// bypassing the guard's ResponseWriter, as in Gin.
+// A cache must pass on every read that has a token. To keep it from storing the response, the guard
+// sends "Cache-Control: no-store" in place of the handler's value. A cache may ignore that, and a
+// handler can replace it by bypassing the guard's ResponseWriter, as in Gin. So a Transport also
+// sends a random value in Fencing-Nonce. The guard returns it, and the Transport refuses a response
+// that has another. The guard adds no header to the response to a read without a token.
 //
 // A read with "Fencing-Shared: true" (see [Transport.Shared]) is checked but does
 // not raise the fence. Its handler runs with the resource locked, so shared reads
@@ -58,8 +59,13 @@
 // The context of a write is canceled after [Config.HandlerTimeout], but not when
 // the client disconnects, an outer middleware's deadline passes or a newer token
 // arrives, since the write could be half done. The resource stays locked until the
-// handler returns. Panics propagate to the server. If the response of a handler that panics has
-// begun with a 2xx status, the guard aborts it. Like the limit below, that needs write deadlines.
+// handler returns.
+//
+// Panics propagate to the server. Once the handler of a write or a read has panicked, only a
+// response with a status of 400 or more carries the token. If the response has already begun with a
+// 2xx status, the guard aborts it. Like the limit below, that needs write deadlines. If a
+// middleware behind the guard recovers the panic, the guard notices it only if a deferred call
+// begins the response, so put the recovery before the guard.
 //
 // A timeout that abandons its handler, such as [net/http.TimeoutHandler], must be outside the
 // guard. Inside, it would return while the handler still runs, and that handler could write after

@@ -216,8 +216,8 @@ func (g *Guard) Wrap(next http.Handler) http.Handler {
 		if !x.serve(w, r) {
 			return
 		}
-		if x.reader != nil {
-			x.reader.serve(next, r)
+		if c := x.confirmation; c != nil { // a read under an exclusive lease
+			c.serve(next, &readWriter{ResponseWriter: w, confirmation: c}, r)
 			return
 		}
 		next.ServeHTTP(w, r)

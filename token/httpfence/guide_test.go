@@ -65,13 +65,15 @@ func TestPruneFences_OldLeaderCreatesResources(t *testing.T) {
 
 // ginContext imitates gin.Context with one handler after the middleware.
 type ginContext struct {
-	Writer  http.ResponseWriter
+	Writer  *deferredStatus
 	Request *http.Request
 	Errors  []error
 	pending func(*ginContext) // nil once it has run, or after Abort
 }
 
 func (c *ginContext) Abort() { c.pending = nil }
+
+func (c *ginContext) Status(status int) { c.Writer.WriteHeader(status) }
 
 func (c *ginContext) Next() {
 	if handler := c.pending; handler != nil {
@@ -90,27 +92,43 @@ func TestWrap_InsideGin(t *testing.T) {
 			c.Next()
 		})).ServeHTTP(c.Writer, c.Request)
 		c.Abort() // otherwise Gin runs the handler after a 412
-		isRead := c.Request.Method == http.MethodGet || c.Request.Method == http.MethodHead
-		if len(c.Errors) > 0 && !isRead {
-			c.Writer.Header().Del(httpfence.TokenHeader) // Gin would send 200 for the failed write
+		unanswered := !c.Writer.Written() && c.Writer.Status() == http.StatusOK
+		if len(c.Errors) > 0 && unanswered {
+			c.Status(http.StatusInternalServerError) // Gin would send 200 for the failure
 		}
 	}
-	var handler echoHandler
+	var runs int
+	handler := func(c *ginContext) {
+		runs++
+		query := c.Request.URL.Query()
+		if query.Has("error") {
+			c.Errors = append(c.Errors, errors.New("a fault"))
+		}
+		if query.Has("missing") {
+			c.Status(http.StatusNotFound)
+		}
+	}
 	s.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c := &ginContext{Writer: w, Request: r, pending: func(c *ginContext) {
-			if c.Request.Method != http.MethodPost {
-				c.Errors = append(c.Errors, errors.New("disk full"))
-				return
-			}
-			handler.ServeHTTP(c.Writer, c.Request)
-		}}
+		writer := &deferredStatus{ResponseWriter: w, status: http.StatusOK}
+		c := &ginContext{Writer: writer, Request: r, pending: handler}
 		fenced(c)
 		c.Next() // Gin continues after a middleware has returned
+		writer.Flush()
 	})
 
-	require.Equal(t, "run 1: POST /documents/7 text", s.do(call{token: 5, body: "text"}).body)
+	for query, want := range map[string]int{
+		"":              http.StatusOK,
+		"error":         http.StatusInternalServerError,
+		"error&missing": http.StatusNotFound,
+	} {
+		for _, method := range []string{http.MethodGet, http.MethodPut} {
+			r := s.do(call{token: 5, method: method, path: "/documents/7?" + query})
+			require.Equal(t, want, r.status, "%s with query %q", method, query)
+			require.Equal(t, "5", r.header.Get(httpfence.TokenHeader))
+		}
+	}
+
+	runs = 0
 	s.do(call{token: 4}).requireProblem(t, http.StatusPreconditionFailed, "stale-token")
-	require.EqualValues(t, 1, handler.runs.Load())
-	require.Empty(t, s.do(call{token: 5, method: http.MethodDelete}).header.Get(httpfence.TokenHeader))
-	require.Equal(t, "5", s.do(call{token: 5, method: http.MethodGet}).header.Get(httpfence.TokenHeader))
+	require.Zero(t, runs)
 }

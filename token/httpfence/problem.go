@@ -21,7 +21,8 @@ var (
 	// The request was not applied and may be retried.
 	ErrUnavailable = guard.NewNotApplied("httpfence: unavailable")
 	// ErrNoGuard reports that a response lacks the Fencing-Token header with which a guard
-	// confirms that it has checked the request.
+	// confirms that it has checked the request, or that a cache has answered a read with the
+	// response to an earlier one.
 	ErrNoGuard = errors.New("httpfence: response did not come from a guard")
 )
 

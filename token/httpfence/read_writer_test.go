@@ -16,16 +16,19 @@ import (
 	"github.com/palisade-go/palisade/token/httpfence"
 )
 
+// nonceHeader is spelled out, because clients in other languages depend on the name.
+const nonceHeader = "Fencing-Nonce"
+
 var readsWithToken = []call{
-	{method: "GET", token: 5},
-	{method: "GET", token: 5, header: http.Header{httpfence.SharedHeader: {"true"}}},
+	{method: "GET", token: 5, header: http.Header{nonceHeader: {"abc"}}},
+	{method: "GET", token: 5, header: http.Header{nonceHeader: {"abc"}, httpfence.SharedHeader: {"true"}}},
 }
 
 func requireReadHeaders(t *testing.T, r reply) {
 	t.Helper()
 	require.Equal(t, []string{"5"}, r.header.Values(httpfence.TokenHeader))
 	require.Equal(t, []string{"no-store"}, r.header.Values("Cache-Control"))
-	require.Contains(t, r.header.Values("Vary"), httpfence.TokenHeader)
+	require.Equal(t, []string{"abc"}, r.header.Values(nonceHeader))
 }
 
 func TestRead_CacheableOnlyWithoutToken(t *testing.T) {
@@ -38,8 +41,8 @@ func TestRead_CacheableOnlyWithoutToken(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := serve(t, httpfence.Config{}, func(w http.ResponseWriter, _ *http.Request) {
+				clear(w.Header())
 				w.Header().Set("Cache-Control", "max-age=60")
-				w.Header().Set("Vary", "Origin")
 				send(w)
 			})
 			for _, c := range readsWithToken {

@@ -18,6 +18,9 @@ const (
 	TokenHeader = "Fencing-Token"
 	// SharedHeader is "true" in a request whose token belongs to a shared lease.
 	SharedHeader = "Fencing-Shared"
+	// NonceHeader carries an optional value that is unique to one read. The guard returns it with
+	// the token, so a response with another value has come from a cache.
+	NonceHeader = "Fencing-Nonce"
 )
 
 var errNoToken = errors.New("no " + TokenHeader + " header")

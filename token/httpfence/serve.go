@@ -29,7 +29,10 @@ type exchange struct {
 	reservation *reservation    // until the resource is locked
 	isRunning   bool            // the request counts against Config.MaxRequests
 	bodyBytes   int
-	reader      *readWriter // set once a read under an exclusive lease has passed the check
+
+	// confirmation is set once the request has been parsed. It takes effect only when the handler
+	// is called.
+	confirmation *confirmation
 
 	// notify, if set, calls Config.OnStale or Config.Logger. They may block, so it
 	// runs only after the request has released everything.
@@ -44,9 +47,6 @@ func (x *exchange) serve(w http.ResponseWriter, r *http.Request) (proceed bool) 
 	if slices.ContainsFunc(readings, func(other *http.Request) bool { return x.cfg.Safe(other) != safe }) {
 		kindInvalid.problem("ambiguous headers make the request both a read and a write").ServeHTTP(w, r)
 		return false
-	}
-	if safe {
-		varyByToken(w.Header())
 	}
 	shared := len(r.Header.Values(SharedHeader)) > 0
 	if safe && !shared && len(r.Header.Values(TokenHeader)) == 0 {
@@ -75,13 +75,14 @@ func (x *exchange) process(w http.ResponseWriter, r *http.Request, readings []*h
 	if problem != nil {
 		return problem
 	}
+	x.confirmation = &confirmation{dst: w, token: write.Token, nonce: r.Header.Get(NonceHeader), isWrite: !safe}
 	x.waiting, x.reservation = x.budget.reserve(r.Context(), 0)
 	defer x.reservation.release()
 	switch {
 	case len(r.Header.Values(SharedHeader)) > 0:
 		return x.serveShared(w, r, write)
 	case safe:
-		return x.serveRead(w, r, write)
+		return x.serveRead(r, write)
 	}
 	return x.serveWrite(w, r, write)
 }
@@ -146,7 +147,7 @@ func (x *exchange) stopRunning() {
 
 // serveRead checks and raises the fence for a request with a safe method, such as
 // GET. It returns nil if the request may proceed.
-func (x *exchange) serveRead(w http.ResponseWriter, r *http.Request, write token.Write) *Problem {
+func (x *exchange) serveRead(r *http.Request, write token.Write) *Problem {
 	unlock, problem := x.lock(write.Resource)
 	if problem != nil {
 		return problem
@@ -155,7 +156,6 @@ func (x *exchange) serveRead(w http.ResponseWriter, r *http.Request, write token
 	if err := x.accept(r.Context(), write); err != nil {
 		return x.reject(write, err)
 	}
-	x.reader = &readWriter{ResponseWriter: w, token: write.Token}
 	return nil
 }
 
@@ -180,7 +180,7 @@ func (x *exchange) serveShared(w http.ResponseWriter, r *http.Request, read toke
 	if _, err := x.checkToken(r.Context(), read); err != nil {
 		return x.reject(read, err)
 	}
-	x.run(r.Context(), r, body, &streamWriter{dst: x.client, token: read.Token})
+	x.run(r.Context(), r, body)
 	return nil
 }
 
@@ -205,12 +205,12 @@ func (x *exchange) serveWrite(w http.ResponseWriter, r *http.Request, write toke
 	// that calls another service would also return while that service is still writing. The guard
 	// would unlock the resource and accept a newer holder, whose write the old one could then
 	// overwrite.
-	x.run(context.WithoutCancel(r.Context()), r, body, &streamWriter{dst: x.client, token: write.Token, isWrite: true})
+	x.run(context.WithoutCancel(r.Context()), r, body)
 	return nil
 }
 
-// run calls the handler, which answers through stream. The resource must be locked.
-func (x *exchange) run(ctx context.Context, r *http.Request, body []byte, stream *streamWriter) {
+// run calls the handler of a write or a shared read. The resource must be locked.
+func (x *exchange) run(ctx context.Context, r *http.Request, body []byte) {
 	deadline := time.Now().Add(x.cfg.HandlerTimeout)
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
@@ -223,21 +223,14 @@ func (x *exchange) run(ctx context.Context, r *http.Request, body []byte, stream
 	}
 	// Compare the time, because a connection that has the same deadline can fail before ctx is
 	// done.
-	stream.expired = func() bool { return !time.Now().Before(deadline) || ctx.Err() != nil }
-	stream.setToken(http.StatusOK) // for a handler that uses its router's ResponseWriter instead, as in Gin
-	returned := false
+	expired := func() bool { return !time.Now().Before(deadline) || ctx.Err() != nil }
+	stream := &streamWriter{confirmation: x.confirmation, client: x.client, expired: expired}
 	defer func() {
-		stream.panicked = !returned
-		stream.setToken(http.StatusOK) // the server sends that status if nobody sends another
-		if stream.panicked && isSuccess(stream.sentStatus()) {
-			stream.abort()
-		}
 		if stream.refused {
 			x.notify = x.logTimeoutHandler
 		}
 	}()
-	x.next.ServeHTTP(stream, r)
-	returned = true
+	x.confirmation.serve(x.next, stream, r)
 
 	// A handler that gives up often just returns, and the server would report that with 200.
 	if !stream.answered() && stream.expired() {

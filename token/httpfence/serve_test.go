@@ -141,19 +141,20 @@ func TestWrap_RefusesTimeoutHandlerBehindRouter(t *testing.T) {
 	}
 }
 
-func TestRead_VariesByToken(t *testing.T) {
-	s := newService(t, httpfence.Config{})
-	s.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Vary", "Origin")
-		s.guard.Wrap(&echoHandler{}).ServeHTTP(w, r)
-	})
-	for _, c := range []call{
-		{method: "GET"},
-		{method: "GET", token: 5},
-		{method: "GET", token: 5, header: http.Header{httpfence.SharedHeader: {"true"}}},
-	} {
-		require.Equal(t, []string{"Origin", httpfence.TokenHeader}, s.do(c).header.Values("Vary"))
+// Some caches read only the last Vary header, and http.TimeoutHandler replaces an outer one with
+// the inner one. A Vary of the guard would then hide "Vary: Cookie", and one user would get the
+// response to another.
+func TestRead_SendsNoVary(t *testing.T) {
+	s := serve(t, httpfence.Config{}, func(http.ResponseWriter, *http.Request) {})
+	for _, c := range readsWithToken {
+		require.Empty(t, s.do(c).header.Values("Vary"))
 	}
+}
+
+func TestRead_WithoutTokenIsUntouched(t *testing.T) {
+	s := newService(t, httpfence.Config{})
+	s.handler = s.guard.Wrap(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	require.Empty(t, s.do(call{method: "GET", header: http.Header{nonceHeader: {"abc"}}}).header)
 }
 
 func TestHandler_PanicKeepsFenceAndUnlocks(t *testing.T) {

@@ -3,7 +3,6 @@ package httpfence
 import (
 	"net/http"
 	"reflect"
-	"runtime"
 )
 
 // A guard refuses an http.TimeoutHandler behind it. Otherwise:
@@ -15,31 +14,12 @@ import (
 // timeoutHandlerType is the unexported type that http.TimeoutHandler returns.
 var timeoutHandlerType = reflect.TypeOf(http.TimeoutHandler(nil, 0, ""))
 
-// timeoutHandlerMethod is the name of that type's ServeHTTP method in a stack trace.
-const timeoutHandlerMethod = "net/http.(*timeoutHandler).ServeHTTP"
-
-// maxFrames limits the search of the stack. It allows for many wrappers of a ResponseWriter.
-const maxFrames = 64
-
 func isTimeoutHandler(h http.Handler) bool { return reflect.TypeOf(h) == timeoutHandlerType }
 
 // calledByTimeoutHandler reports whether an http.TimeoutHandler is on the stack. That finds one
 // behind a router, because it sends every response itself, whether or not it has timed out. It does
 // not find one around the guard, which calls the guard on another goroutine.
-func calledByTimeoutHandler() bool {
-	var callers [maxFrames]uintptr
-	n := runtime.Callers(0, callers[:])
-	frames := runtime.CallersFrames(callers[:n])
-	for {
-		frame, more := frames.Next()
-		if frame.Function == timeoutHandlerMethod {
-			return true
-		}
-		if !more {
-			return false
-		}
-	}
-}
+func calledByTimeoutHandler() bool { return calledBy(timeoutHandlerMethod) }
 
 func (g *Guard) logTimeoutHandler() {
 	g.cfg.Logger.Error("http.TimeoutHandler behind the guard would let a handler write after the next holder; " +

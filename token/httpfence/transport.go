@@ -2,6 +2,7 @@ package httpfence
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -57,6 +58,10 @@ type Lease interface {
 // The response to a GET or HEAD must carry the token if its status is 2xx, 304, 404 or 410.
 // Otherwise no guard has seen the read, and the error wraps [ErrNoGuard]. Send reads that need no
 // fence through another client. Transport returns any other response to a read.
+//
+// Each read also carries a new random value in [NonceHeader], which the guard returns. If a
+// response with one of those statuses has another value, a cache has stored it for an earlier read,
+// and the error wraps ErrNoGuard too. Make the cache pass on every request that has a token.
 type Transport struct {
 	// Base sends the requests. If nil, http.DefaultTransport is used. Base should leave
 	// redirects to the caller: one that follows them can send the token to another origin.
@@ -140,6 +145,9 @@ func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
 		out.Header = make(http.Header)
 	}
 	out.Header.Set(TokenHeader, fence.String())
+	if !isWrite(req) {
+		out.Header.Set(NonceHeader, rand.Text())
+	}
 	if t.shared() {
 		out.Header.Set(SharedHeader, "true")
 	}

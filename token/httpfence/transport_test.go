@@ -376,6 +376,30 @@ func TestTransport_ReadNeedsToken(t *testing.T) {
 	}
 }
 
+// The cache in this test ignores Cache-Control, as nginx does with proxy_ignore_headers.
+func TestTransport_RefusesCachedRead(t *testing.T) {
+	guarded := newService(t, httpfence.Config{}).guard.Wrap(&echoHandler{})
+	for _, shared := range []bool{false, true} {
+		var stored *httptest.ResponseRecorder
+		cache := roundTripFunc(func(r *http.Request) (*http.Response, error) {
+			if stored == nil {
+				stored = httptest.NewRecorder()
+				guarded.ServeHTTP(stored, r)
+			}
+			return stored.Result(), nil
+		})
+		transport := &httpfence.Transport{Base: cache, Lease: newLease(t, 5), Shared: shared}
+		req := call{method: "GET"}.request(t.Context(), "http://service")
+		resp, err := transport.RoundTrip(req)
+		require.NoError(t, err)
+		require.NoError(t, resp.Body.Close())
+
+		_, err = transport.RoundTrip(req)
+		require.ErrorIs(t, err, httpfence.ErrNoGuard)
+		require.ErrorContains(t, err, "bypass the cache")
+	}
+}
+
 type roundTripFunc func(*http.Request) (*http.Response, error)
 
 func (f roundTripFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
@@ -443,69 +467,107 @@ func TestTransport_OtherRequestOfBaseIsNoCopy(t *testing.T) {
 }
 
 // A middleware before the guard recovers from the handler's panic, and sends no error status.
+// requireNoSuccess sends a write, a read and a shared read to server. Each must fail.
+func requireNoSuccess(t *testing.T, server *httptest.Server) {
+	t.Helper()
+	send := func(method string, shared bool) error {
+		transport := &httpfence.Transport{Base: server.Client().Transport, Lease: newLease(t, 5), Shared: shared}
+		resp, err := transport.RoundTrip(call{method: method}.request(t.Context(), server.URL))
+		if err != nil {
+			return err
+		}
+		return resp.Body.Close()
+	}
+	assert.ErrorIs(t, send("POST", false), token.ErrUnknownOutcome, "write")
+	assert.Error(t, send("GET", false), "read")
+	assert.Error(t, send("GET", true), "shared read")
+}
+
+// recovering imitates a middleware that stops a panic, and then calls answer.
+func recovering(next http.Handler, answer func(http.ResponseWriter)) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer func() {
+			_ = recover()
+			answer(w)
+		}()
+		next.ServeHTTP(w, r)
+	})
+}
+
+func sendNothing(http.ResponseWriter) {}
+
 func TestTransport_PanicIsNoSuccess(t *testing.T) {
 	guard := newService(t, httpfence.Config{}).guard
 	for name, answer := range map[string]func(http.ResponseWriter){
-		"nothing": func(http.ResponseWriter) {},
+		"nothing": sendNothing,
 		"status":  func(w http.ResponseWriter) { w.WriteHeader(http.StatusOK) },
 		"page":    func(w http.ResponseWriter) { _, _ = io.WriteString(w, "sorry") },
 	} {
 		for router, handler := range map[string]http.Handler{
-			"Echo": answerLate(guard, silentHandlers["panic"], answer),
-			"net/http": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				defer func() {
-					_ = recover()
-					answer(w)
-				}()
-				guard.Wrap(silentHandlers["panic"]).ServeHTTP(w, r)
-			}),
+			"Echo":     answerLate(guard, silentHandlers["panic"], answer),
+			"net/http": recovering(guard.Wrap(silentHandlers["panic"]), answer),
 		} {
 			t.Run(router+"/"+name, func(t *testing.T) {
-				server := newServer(t, handler.ServeHTTP)
-				client := http.Client{Transport: &httpfence.Transport{Base: server.Client().Transport, Lease: newLease(t, 5)}}
-				_, err := client.Do(call{}.request(t.Context(), server.URL))
-				require.ErrorIs(t, err, token.ErrUnknownOutcome)
+				requireNoSuccess(t, newServer(t, handler.ServeHTTP))
 			})
 		}
 	}
 }
 
-// A middleware behind the guard sends 200 while the handler panics, as Gorilla's CompressHandler
-// does.
-func TestTransport_PanicAfterStatusIsNoSuccess(t *testing.T) {
+// The guard wraps a whole router, so the panic never reaches it. The deferred call stands for the
+// Close of a compressor, which sends 200 before the recovery can send 500.
+func TestTransport_PanicBehindRecoveryIsNoSuccess(t *testing.T) {
 	guard := newService(t, httpfence.Config{}).guard
-	recovering := func(status int) http.Handler {
-		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			defer func() { _ = recover() }()
-			guard.Wrap(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-				defer w.WriteHeader(status)
+	for name, send := range map[string]func(http.ResponseWriter){
+		"status": func(w http.ResponseWriter) { w.WriteHeader(http.StatusOK) },
+		"body":   func(w http.ResponseWriter) { _, _ = io.WriteString(w, "trailer") },
+		"copy":   func(w http.ResponseWriter) { _, _ = io.CopyN(w, strings.NewReader("trailer"), 7) },
+		"flush":  func(w http.ResponseWriter) { w.(http.Flusher).Flush() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			compressed := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				defer send(w)
 				panic("a fault")
-			})).ServeHTTP(w, r)
+			})
+			requireNoSuccess(t, newServer(t, guard.Wrap(recovering(compressed, sendFailure)).ServeHTTP))
 		})
 	}
+}
+
+func TestTransport_PanicAfterStatusIsNoSuccess(t *testing.T) {
+	guard := newService(t, httpfence.Config{}).guard
+	panicAfter := func(send func(http.ResponseWriter)) http.Handler {
+		handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			send(w)
+			panic("a fault")
+		})
+		return recovering(guard.Wrap(handler), sendNothing)
+	}
+	sendStatus := func(w http.ResponseWriter) { w.WriteHeader(http.StatusCreated) }
+	copyPart := func(w http.ResponseWriter) { _, _ = io.CopyN(w, strings.NewReader("text"), 2) }
 	for name, tc := range map[string]struct {
 		handler http.Handler
 		http2   bool
-		want    error
 	}{
-		"HTTP/1":         {recovering(http.StatusOK), false, token.ErrUnknownOutcome},
-		"HTTP/2":         {recovering(http.StatusCreated), true, token.ErrUnknownOutcome},
-		"TimeoutHandler": {http.TimeoutHandler(recovering(http.StatusOK), time.Hour, ""), false, token.ErrUnknownOutcome},
-		"error status":   {recovering(http.StatusInternalServerError), false, nil},
+		"HTTP/1":         {handler: panicAfter(sendStatus)},
+		"HTTP/2":         {handler: panicAfter(sendStatus), http2: true},
+		"part of a body": {handler: panicAfter(copyPart)},
+		"TimeoutHandler": {handler: http.TimeoutHandler(panicAfter(sendStatus), time.Hour, "")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server := httptest.NewUnstartedServer(tc.handler)
 			server.EnableHTTP2 = tc.http2
 			server.StartTLS()
 			defer server.Close()
-			client := http.Client{Transport: &httpfence.Transport{Base: server.Client().Transport, Lease: newLease(t, 5)}}
-			resp, err := client.Do(call{}.request(t.Context(), server.URL))
-			require.ErrorIs(t, err, tc.want)
-			if err == nil {
-				require.NoError(t, resp.Body.Close())
-			}
+			requireNoSuccess(t, server)
 		})
 	}
+
+	t.Run("error status", func(t *testing.T) {
+		s := newService(t, httpfence.Config{})
+		s.listen(panicAfter(sendFailure))
+		require.Equal(t, "failed\n", s.do(call{token: 5}).body)
+	})
 }
 
 func TestTransport_RejectsSchemeOrPortChange(t *testing.T) {
