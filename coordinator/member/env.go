@@ -30,16 +30,18 @@ var hostname = os.Hostname
 //
 // Every other field that holds data has a variable too, such as PALISADE_ZONE or PALISADE_MAX_TTL;
 // docs/configuration.md lists them. An empty variable counts as unset, and one with a comment or
-// quotes is invalid. Logger is slog.Default(), which also gets a warning for each unknown variable
-// that begins with PALISADE_, in any letter case. While PALISADE_POLICY_FILE is unset, such a
-// variable is invalid if its name begins with PALISADE_POLIC or its value ends in .json.
+// quotes is invalid. Logger is slog.Default().
+//
+// Any other variable that begins with PALISADE_, in any letter case, is invalid, because it may be
+// a misspelled setting. The exceptions are the variables of clients and of palisadectl, and those
+// that Kubernetes sets for a Service, such as PALISADE_SERVICE_HOST.
 //
 // ConfigFromEnv reads the certificate files, and checks the configuration as Open does. The error
 // wraps [coordinator.ErrInvalid], and lists every problem with the name of its variable.
 func ConfigFromEnv() (Config, error) {
 	logger := slog.Default()
-	setting.WarnOfUnknownVariables(logger)
 	env := setting.Environment()
+	env.CheckUnknownVariables()
 	common := opener.ReadCommon(env)
 	cfg := Config{
 		Development:     env.Bool(setting.Development),
@@ -68,7 +70,6 @@ func ConfigFromEnv() (Config, error) {
 		Logger: logger,
 	}
 	cfg.readNetwork(env)
-	env.CheckPolicyVariable()
 	if _, present := os.LookupEnv(setting.Zone.Variable); present && cfg.Zone == "" && cfg.hasSeeds() {
 		logger.Warn("PALISADE_ZONE is empty, so this member counts as a zone of its own; " +
 			"a pod has its node's zone label only if the Kubernetes cluster copies it")

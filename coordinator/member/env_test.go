@@ -38,7 +38,7 @@ const (
 // prefix. It returns the output of the default logger.
 func setEnv(t *testing.T, lists ...string) *testutil.Buffer {
 	for _, entry := range os.Environ() {
-		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(name, setting.Prefix) {
+		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(strings.ToUpper(name), setting.Prefix) {
 			t.Setenv(name, "") // restores it later
 			require.NoError(t, os.Unsetenv(name))
 		}
@@ -253,7 +253,7 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 	for base, cases := range map[string]map[string]string{
 		"DIR=d": {
 			"":         "$SEEDS is missing.* $SIZE to 1",
-			"SEED=a:1": "$SEEDS is missing",
+			"SEED=a:1": "$SEED is not a setting|$SEEDS is missing",
 			"SIZE=3":   "$SEEDS is missing",
 		},
 		"DEVELOPMENT=true": {
@@ -322,7 +322,7 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 		podEnv: {
 			"SEEDS=locks":            `$SEEDS\[0\].* host:port`,
 			"SEEDS=,":                "$SEEDS lists no address",
-			"SEEDS=|SEED=locks:7400": "$SEEDS is missing",
+			"SEEDS=|SEED=locks:7400": "$SEED is not a setting|$SEEDS is missing",
 			"STORAGE=":               `$STORAGE is missing.* "ephemeral" if`,
 			"STORAGE=|SIZE=1":        "$STORAGE is missing",
 			"STORAGE=disk":           `$STORAGE is "disk": must be`,
@@ -378,27 +378,14 @@ func TestClientConfigFromEnv_Errors(t *testing.T) {
 	}
 }
 
-func TestConfigFromEnv_Warnings(t *testing.T) {
-	const (
-		serviceLinks = "PORT=tcp://10.0.0.1:7400|SERVICE_HOST=10.0.0.1|SERVICE_PORT=7400|SERVICE_PORT_RAFT=7400|PORT_7400_TCP=x|" +
-			"PORT_7400_TCP_ADDR=x|PORT_7400_TCP_PORT=x|PORT_7400_TCP_PROTO=x|WEB_SERVICE_HOST=x|WEB_PORT=x"
-		palisadectl = "LOCK_KEY=k|TOKEN=1|OUTPUT=json|COMMAND_TIMEOUT=1s|ENDPOINTS=a:1"
-	)
-	for env, want := range map[string]string{
-		serviceLinks:   `^$`,
-		palisadectl:    `^$`,
-		"GRUOPS=value": `^.*unknown environment variable.* name=PALISADE_GRUOPS\n$`,
-		"PORT=7401":    `name=PALISADE_PORT\n`,
-		"ZONE=":        "PALISADE_ZONE is empty",
-	} {
-		t.Run(env, func(t *testing.T) {
-			log := setEnv(t, podEnv, "REPLICAS=0", env)
-			_, err := ConfigFromEnv()
-			require.NoError(t, err)
-			require.Regexp(t, want, log.String())
-		})
-	}
+func TestConfigFromEnv_WarnsOfEmptyZone(t *testing.T) {
+	log := setEnv(t, podEnv, "ZONE=")
+	_, err := ConfigFromEnv()
+	require.NoError(t, err)
+	require.Contains(t, log.String(), "PALISADE_ZONE is empty")
+}
 
+func TestClientConfigFromEnv_WarnsOfUnknownVariable(t *testing.T) {
 	log := setEnv(t, podEnv, "ENDPOINTS=a:1|SEED=a:1")
 	cfg, err := coordinator.ClientConfigFromEnv()
 	require.NoError(t, err)
@@ -406,15 +393,15 @@ func TestConfigFromEnv_Warnings(t *testing.T) {
 	require.Regexp(t, `^.*name=PALISADE_SEED\n$`, log.String())
 }
 
-func TestConfigFromEnv_RefusesMisspelledPolicyFile(t *testing.T) {
+func TestConfigFromEnv_RefusesUnknownVariables(t *testing.T) {
 	for name, value := range map[string]string{
-		"PALISADE_POLICY":             "/etc/tenants",
-		"PALISADE_POLICIES":           "/etc/tenants",
-		"PALISADE_policy_file":        "/etc/tenants",
-		"palisade_policy_file":        "/etc/tenants",
-		"PALISADE_POLCY_FILE":         "policies.json",
-		"Palisade_Tenants":            "TENANTS.JSON\n",
-		"PALISADE_CLIENT_POLICY_FILE": `"policies.json" # of the tenants`,
+		"PALISADE_CLIENT_POLICY_FILE": "/run/secrets/policy",
+		"PALISADE_POLCY_FILE":         "/run/secrets/policy",
+		"PALISADE_policy_file":        "/run/secrets/policy",
+		"palisade_policy_file":        "/run/secrets/policy",
+		"PALISADE_GRUOPS":             "8",
+		"PALISADE_PORT":               "7401",
+		"PALISADE_LISTEN_PORT":        "7401",
 	} {
 		t.Run(name, func(t *testing.T) {
 			setEnv(t, podEnv)
@@ -422,25 +409,47 @@ func TestConfigFromEnv_RefusesMisspelledPolicyFile(t *testing.T) {
 			_, err := ConfigFromEnv()
 			require.ErrorIs(t, err, coordinator.ErrInvalid)
 			require.ErrorContains(t, err, name+" is not a setting")
-			require.ErrorContains(t, err, "PALISADE_POLICY_FILE")
+			require.NotContains(t, err.Error(), value)
 		})
 	}
 }
 
+// serviceLinks returns the variables that Kubernetes sets for a Service, in the form that setEnv
+// takes. service is the part of their names that follows the prefix.
+func serviceLinks(service string) string {
+	links := []string{
+		"SERVICE_HOST=10.0.0.1",
+		"SERVICE_PORT=7400",
+		"SERVICE_PORT_RAFT=7400",
+		"SERVICE_PORT_HTTP_2_PORT=80",
+		"PORT=tcp://10.0.0.1:7400",
+	}
+	for _, protocol := range []string{"tcp", "udp", "sctp"} {
+		port := "PORT_7400_" + strings.ToUpper(protocol)
+		links = append(links,
+			port+"="+protocol+"://10.0.0.1:7400",
+			port+"_PROTO="+protocol,
+			port+"_PORT=7400",
+			port+"_ADDR=10.0.0.1")
+	}
+	return service + strings.Join(links, "|"+service)
+}
+
 func TestConfigFromEnv_AcceptsVariablesOfOtherTools(t *testing.T) {
-	for _, env := range []string{
-		"IMAGE_PULL_POLICY=Always",
-		"LOG_FORMAT=json",
-		"POLICY_SERVICE_HOST=10.0.0.1",
-		"POLICY=",
-		"LOCK_KEY=report.json", // from palisadectl run
-		"POLICY_OWNER=ops|CONFIG=app.json|POLICY_FILE=policies.json",
+	for name, env := range map[string]string{
+		"Service palisade":          serviceLinks(""),
+		"Service palisade-policy":   serviceLinks("POLICY_"),
+		"Service palisade-web-2":    serviceLinks("WEB_2_"),
+		"Service with IPv6 and UDP": "DNS_PORT=udp://[fd00::1]:53",
+		"palisadectl":               "LOCK_KEY=k|TOKEN=1|OUTPUT=json|COMMAND_TIMEOUT=1s|ENDPOINTS=a:1",
+		"empty":                     "POLICY=|VERSION= ",
 	} {
-		t.Run(env, func(t *testing.T) {
-			setEnv(t, podEnv, env)
+		t.Run(name, func(t *testing.T) {
+			log := setEnv(t, podEnv, "REPLICAS=0", env)
 			t.Setenv("OTHER_POLICY_FILE", "other.json")
 			_, err := ConfigFromEnv()
 			require.NoError(t, err)
+			require.Empty(t, log.String())
 		})
 	}
 }

@@ -2,11 +2,9 @@ package setting
 
 import (
 	"errors"
-	"log/slog"
 	"math"
 	"os"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -173,62 +171,4 @@ func parseBytes(text string) (int, error) {
 		return 0, errors.New("missing unit")
 	}
 	return n * unit, nil
-}
-
-// serviceLink matches the variables that Kubernetes adds to a container for each Service in its
-// namespace. They have our prefix if the Service is called "palisade" or "palisade-members", for
-// example. The variable of a setting must never match.
-var serviceLink = regexp.MustCompile(`_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)?)$`)
-
-// unknownVariables returns the names of the environment variables that have the prefix, in any
-// letter case, but are not settings, and so may be misspelled.
-func unknownVariables() []string {
-	var names []string
-	for _, entry := range os.Environ() {
-		name, value, _ := strings.Cut(entry, "=")
-		known := slices.ContainsFunc(All, func(s Setting) bool { return s.Variable == name })
-		if known || !strings.HasPrefix(strings.ToUpper(name), Prefix) {
-			continue
-		}
-		// The link PALISADE_PORT is a URL. With a number, someone has tried to choose the port.
-		injected := serviceLink.MatchString(name) && (name != Prefix+"PORT" || strings.Contains(value, "://"))
-		if !injected {
-			names = append(names, name)
-		}
-	}
-	return names
-}
-
-// WarnOfUnknownVariables logs each environment variable that may be misspelled. It does not log the
-// value, which may be a secret.
-func WarnOfUnknownVariables(logger *slog.Logger) {
-	for _, name := range unknownVariables() {
-		logger.Warn("ignoring an unknown environment variable; check its spelling", "name", name)
-	}
-}
-
-// CheckPolicyVariable adds a problem if the environment seems to name a policy file with the wrong
-// variable. A warning would not do, because a member without that file lets every client lock and
-// list every key.
-func (e *Env) CheckPolicyVariable() {
-	if e.IsSet(PolicyFile) {
-		return
-	}
-	for _, name := range unknownVariables() {
-		if suggestsPolicyFile(name, os.Getenv(name)) {
-			e.Addf("%.64s is not a setting, so no client would be restricted: if it names the policy file, "+
-				"rename it to %v; otherwise unset it, or give it another prefix", name, PolicyFile)
-		}
-	}
-}
-
-// suggestsPolicyFile reports whether an unknown variable seems to be meant for the policy file. It
-// judges by the value too, which finds a misspelled name such as PALISADE_POLCY_FILE. A name
-// that only contains the word, such as PALISADE_IMAGE_PULL_POLICY, is likely another tool's.
-func suggestsPolicyFile(name, value string) bool {
-	const stem = Prefix + "POLIC" // of POLICY and POLICIES
-	value, _ = CutShellSyntax(value)
-	hasStem := strings.HasPrefix(strings.ToUpper(name), stem)
-	namesJSON := strings.HasSuffix(strings.ToLower(value), ".json")
-	return value != "" && (hasStem || namesJSON)
 }
