@@ -102,34 +102,40 @@ func TestLocker_RetriesOnlyWithinTick(t *testing.T) {
 	require.NoError(t, <-result)
 }
 
-func TestLocker_ReportsTicksThatAreTooClose(t *testing.T) {
-	const everyMinute = "0 * * * * *"
+func TestLocker_ReportsSkippedTicks(t *testing.T) {
+	const (
+		everyMinute  = "0 * * * * *"
+		tooClose     = `level=ERROR .* closely follows .*WithName`
+		stillRunning = `level=WARN .* still running.*WithName`
+	)
 	for name, tc := range map[string]struct {
 		schedules []string // of jobs that have no name
 		duration  time.Duration
-		hourly    bool // the Locker's interval is an hour, and not a minute
-		runAtOnce bool // each job also runs when its scheduler starts
-		reported  bool
+		hourly    bool   // the Locker's interval is an hour, and not a minute
+		runAtOnce bool   // each job also runs when its scheduler starts
+		report    string // a pattern for the log, or "" if the Locker must log nothing
 	}{
 		"one job":              {schedules: []string{everyMinute}},
-		"one slow job":         {schedules: []string{everyMinute}, duration: 90 * time.Second},
-		"two jobs at once":     {schedules: []string{everyMinute, everyMinute}, reported: true},
-		"two jobs 10 s apart":  {schedules: []string{everyMinute, "10 * * * * *"}, reported: true},
-		"job due too often":    {schedules: []string{"*/10 * * * * *"}, reported: true},
-		"job due at each hold": {schedules: []string{"*/30 * * * * *"}, reported: true},
+		"one slow job":         {schedules: []string{everyMinute}, duration: 90 * time.Second, report: stillRunning},
+		"two jobs at once":     {schedules: []string{everyMinute, everyMinute}, report: tooClose},
+		"two jobs 10 s apart":  {schedules: []string{everyMinute, "10 * * * * *"}, report: tooClose},
+		"job due too often":    {schedules: []string{"*/10 * * * * *"}, report: tooClose},
+		"job due at each hold": {schedules: []string{"*/30 * * * * *"}, report: tooClose},
 
-		"one slow hourly job": {schedules: []string{"0 1 * * * *"}, duration: 90 * time.Minute, hourly: true},
+		"two jobs an interval apart": {
+			schedules: []string{"0 1,3 * * * *", "0 2 * * * *"}, duration: 110 * time.Second, report: stillRunning,
+		},
 		"hourly job that also runs at the start": {
 			schedules: []string{"0 10 * * * *"}, hourly: true, runAtOnce: true,
 		},
 		"two hourly jobs 10 min apart": {
-			schedules: []string{"0 1 * * * *", "0 11 * * * *"}, duration: 15 * time.Minute, hourly: true, reported: true,
+			schedules: []string{"0 1 * * * *", "0 11 * * * *"}, duration: 15 * time.Minute, hourly: true, report: stillRunning,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var log testutil.Buffer
-				logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelError}))
+				logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
 				c := locktest.New(t, 1, locktest.WithLogger(logger)).Node(1).Coordinator()
 				var runs atomic.Int32
 				task := gocron.NewTask(func(ctx context.Context) {
@@ -161,7 +167,11 @@ func TestLocker_ReportsTicksThatAreTooClose(t *testing.T) {
 				time.Sleep(2*interval + time.Minute + 5*time.Second)
 
 				require.GreaterOrEqual(t, runs.Load(), int32(2))
-				require.Equal(t, tc.reported, strings.Contains(log.String(), "WithName"), log.String())
+				if tc.report == "" {
+					require.NotContains(t, log.String(), "gocronlock")
+				} else {
+					require.Regexp(t, tc.report, log.String())
+				}
 			})
 		})
 	}

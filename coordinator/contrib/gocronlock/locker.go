@@ -26,6 +26,9 @@ const (
 	retryDelay  = 100 * time.Millisecond
 )
 
+// errStillRunning reports that the Locker's own run of a name excludes a tick.
+var errStillRunning = fmt.Errorf("still running: %w", coordinator.ErrLocked)
+
 // A Locker is a [gocron.Locker] that runs each tick of a job on one scheduler. A tick is skipped
 // if the previous run has not finished. A Locker is safe for concurrent use, but each scheduler
 // needs its own.
@@ -41,7 +44,6 @@ type Locker struct {
 	opts    []coordinator.AcquireOption
 	timeout time.Duration
 	minGap  time.Duration // between two ticks of one name
-	runGap  time.Duration // between the start of a run and the next tick of its name
 
 	mu     sync.Mutex
 	runs   map[string]*run // by job name, from the start of Lock
@@ -91,8 +93,6 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 		timeout: hold * 3 / 4,
 		// Another scheduler's hold can begin a quarter later than this one's tick.
 		minGap: hold * 5 / 4,
-		// A tick can be late by an eighth of the interval. The rest is a margin.
-		runGap: interval - interval/4,
 		runs:   map[string]*run{},
 		recent: map[string]int{},
 	}, nil
@@ -105,31 +105,35 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 // otherwise fails like [coordinator.Coordinator.TryAcquire]. gocron does not log these errors,
 // so Lock logs all but ErrLocked and a cancellation to the Coordinator's Logger.
 //
-// Lock also logs an error if it returns ErrLocked for a name that it was given less than 1.25 holds
-// earlier, or whose current run it began less than three quarters of the interval earlier. Then two
-// jobs share the name, or a job is due more often than the Locker's interval, or
-// [gocron.Job.RunNow] was called close to a tick.
+// Lock also logs ErrLocked in two cases:
+//   - It logs an error if it was given the same name less than 1.25 holds earlier. Then two jobs
+//     share the name, or a job is due more often than the Locker's interval, or
+//     [gocron.Job.RunNow] was called close to a tick.
+//   - Otherwise it logs a warning if this Locker's previous run of the name has not finished. Then
+//     the job has run past its next tick, or two jobs share the name.
 func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 	name = strings.Clone(name)
+	key := l.prefix + name
 	tooSoon := l.noteCall(name)
 	lock, err := l.lock(ctx, name)
-	if tooSoon && errors.Is(err, coordinator.ErrLocked) {
+	switch {
+	case tooSoon && errors.Is(err, coordinator.ErrLocked):
 		l.c.Logger().Error("gocronlock: skipping a run that closely follows another of its name; "+
-			"name each job with gocron.WithName, and pass NewLocker the interval of the most frequent job", "key", l.prefix+name)
+			"name each job with gocron.WithName, and pass NewLocker the interval of the most frequent job", "key", key)
+	case errors.Is(err, errStillRunning):
+		// The other Lockers get ErrLocked from the cluster. They cannot tell that from a tick that
+		// they have lost, so only this one reports it.
+		l.c.Logger().Warn("gocronlock: skipping a run because another of its name is still running; "+
+			"if they are different jobs, name each with gocron.WithName", "key", key)
 	}
 	return lock, err
 }
 
-// noteCall records a call of Lock, and reports whether another had the same name within minGap, or
-// began within runGap and is still running.
+// noteCall records a call of Lock, and reports whether another had the same name within minGap.
 //
 // ErrLocked alone is normal, because all schedulers but one get it at each tick. But gocron calls
 // every scheduler's locker at every tick. So each Locker sees two ticks that are too close,
 // whichever scheduler has won the first.
-//
-// A long run also excludes ticks after its hold. Only the Locker that has the run reports those.
-// The others cannot tell them from a tick that they have lost after an extra run, such as one at
-// the start of the process.
 func (l *Locker) noteCall(name string) (tooSoon bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -142,15 +146,13 @@ func (l *Locker) noteCall(name string) (tooSoon bool) {
 			delete(l.recent, name)
 		}
 	})
-	current := l.runs[name]
-	overlaps := current != nil && time.Since(current.start) < l.runGap
-	return l.recent[name] > 1 || overlaps
+	return l.recent[name] > 1
 }
 
 // lock begins a run of the named job, and acquires its key.
 func (l *Locker) lock(ctx context.Context, name string) (gocron.Lock, error) {
-	r := &run{locker: l, name: name, start: time.Now()}
-	deadline := r.start.Add(l.timeout)
+	r := &run{locker: l, name: name}
+	deadline := time.Now().Add(l.timeout)
 	if err := l.begin(r); err != nil {
 		return nil, err
 	}
@@ -177,7 +179,7 @@ func (l *Locker) begin(r *run) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.runs[r.name] != nil {
-		return fmt.Errorf("gocronlock: job %q is still running: %w", r.name, coordinator.ErrLocked)
+		return fmt.Errorf("gocronlock: job %q is %w", r.name, errStillRunning)
 	}
 	l.runs[r.name] = r
 	return nil
@@ -221,7 +223,6 @@ func (l *Locker) Lease(name string) *coordinator.Lease {
 type run struct {
 	locker *Locker
 	name   string
-	start  time.Time
 	lease  *coordinator.Lease // nil during Lock; guarded by locker.mu until then
 }
 
