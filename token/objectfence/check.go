@@ -65,10 +65,12 @@ func (c *sharedCheck) cancelIfStalled() {
 	}
 }
 
-// watchedStore signals the end of each request that Check makes.
+// watchedStore signals the end of each request that Check makes, and reports the failed writes,
+// which Check retries.
 type watchedStore struct {
 	Store
-	answered chan<- struct{}
+	answered    chan<- struct{}
+	noteFailure func(error)
 }
 
 func (s watchedStore) signal() {
@@ -85,7 +87,12 @@ func (s watchedStore) Get(ctx context.Context, name Name) (Object, error) {
 
 func (s watchedStore) PutIf(ctx context.Context, name Name, body []byte, match ETag) (ETag, error) {
 	defer s.signal()
-	return s.Store.PutIf(ctx, name, body, match)
+	etag, err := s.Store.PutIf(ctx, name, body, match)
+	// Most writes of a check are meant to fail their precondition.
+	if err != nil && !errors.Is(err, ErrPreconditionFailed) && ctx.Err() == nil {
+		s.noteFailure(err)
+	}
+	return etag, err
 }
 
 func (s watchedStore) Remove(ctx context.Context, name Name) error {
@@ -93,8 +100,8 @@ func (s watchedStore) Remove(ctx context.Context, name Name) error {
 	return s.Store.Remove(ctx, name)
 }
 
-// checkStore waits for Check unless the store has passed it. A failure is not remembered, because
-// it may be an outage.
+// checkStore waits for Check unless the store has passed it. After a failure, the next call starts
+// another check, because the cause may be an outage.
 //
 // The check outlives a caller that gives up. It takes more requests than a write, so a program
 // whose deadlines suit a write would otherwise never finish a check, and never write.
@@ -113,10 +120,30 @@ func (g *Guard) checkStore(ctx context.Context) error {
 			if started {
 				go check.cancelIfStalled()
 			}
-			return fmt.Errorf("check of the store: %w", contextError(ctx))
+			return g.unfinishedCheckError(ctx)
 		}
 	}
 	return nil
+}
+
+// unfinishedCheckError returns the error for a call whose ctx has ended while it waited for a
+// check. A failing check can take longer than every caller waits, so the error quotes the last
+// failure. It does not wrap that failure, which need not be the result of this check.
+func (g *Guard) unfinishedCheckError(ctx context.Context) error {
+	err := fmt.Errorf("check of the store: %w", contextError(ctx))
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.checkFailure == nil {
+		return err
+	}
+	return fmt.Errorf("%w (last failure: %v)", err, g.checkFailure)
+}
+
+// noteCheckFailure records the failure of a check, or of one of its writes.
+func (g *Guard) noteCheckFailure(err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.checkFailure = err
 }
 
 // joinCheck returns the check that is running or has passed. If there is none, it starts one.
@@ -140,13 +167,16 @@ func (g *Guard) runCheck(ctx context.Context, check *sharedCheck) {
 		if p := recover(); p != nil { // no caller can recover a panic on this goroutine
 			check.err = fmt.Errorf("objectfence: check of the store: panic: %v\n%s", p, debug.Stack())
 		}
+		if check.err != nil && !check.abandoned {
+			g.noteCheckFailure(check.err)
+		}
 		if !g.checked.Load() {
 			g.mu.Lock()
 			defer g.mu.Unlock()
 			g.checking = nil
 		}
 	}()
-	check.err = Check(ctx, watchedStore{g.store, check.answered})
+	check.err = Check(ctx, watchedStore{g.store, check.answered, g.noteCheckFailure})
 	check.abandoned = ctx.Err() != nil
 	g.checked.Store(check.err == nil)
 }

@@ -183,6 +183,40 @@ func TestGuard_CheckOutlivesCaller(t *testing.T) {
 	})
 }
 
+// A check retries a failed write for longer than these callers wait.
+func TestGuard_QuotesLastFailureOfCheck(t *testing.T) {
+	for name, tc := range map[string]struct {
+		failure      error
+		earlierCalls int
+		want         string
+	}{
+		"a request of the running check": {failure: errSlowDown, want: errSlowDown.Error()},
+		"an earlier check":               {failure: ErrPreconditionFailed, earlierCalls: 1, want: ErrNoConditionalWrites.Error()},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := newUncheckedGuard(t, refusingStore{newMemStore(), func(ETag) error {
+					time.Sleep(100 * time.Millisecond)
+					return tc.failure
+				}})
+				accept := func() error {
+					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+					defer time.Sleep(time.Minute) // lets the check end
+					defer cancel()
+					return g.Accept(ctx, token.Write{Resource: "r", Token: 5})
+				}
+				for range tc.earlierCalls {
+					require.ErrorIs(t, accept(), context.DeadlineExceeded)
+				}
+				err := accept()
+				require.ErrorIs(t, err, context.DeadlineExceeded)
+				require.ErrorContains(t, err, tc.want)
+				require.NotErrorIs(t, err, tc.failure)
+			})
+		})
+	}
+}
+
 func TestGuard_WritesShareFailedCheck(t *testing.T) {
 	const writers, latency = 50, time.Second
 	synctest.Test(t, func(t *testing.T) {

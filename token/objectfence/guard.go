@@ -31,10 +31,11 @@ const minPointerReceipts = 2
 type Config struct {
 	// Store holds the objects. Required.
 	Store Store
-	// MaxIdempotencyKeys is the number of receipts kept in a resource's pointer, which every call
-	// reads. Each older receipt moves to an object of its own, and stays until
-	// Guard.PruneReceiptsOf deletes it. Zero means DefaultMaxIdempotencyKeys, 1 is treated as 2,
-	// and the maximum is IdempotencyKeysLimit.
+	// MaxIdempotencyKeys does not limit how many keys a guard remembers: older keys are not
+	// forgotten. It is the number of receipts kept in a resource's pointer, which every call reads.
+	// Each older receipt moves to an object of its own, and stays until Guard.PruneReceiptsOf
+	// deletes it. Zero means DefaultMaxIdempotencyKeys, 1 is treated as 2, and the maximum is
+	// IdempotencyKeysLimit.
 	MaxIdempotencyKeys int
 }
 
@@ -51,14 +52,16 @@ type Config struct {
 // for Check first, and returns its error. So reuse a guard. Concurrent calls share one check. It
 // has the context values of the call that started it. If that call gives up, the check continues
 // until the store leaves a request unanswered for 3 seconds. A call that is still waiting then
-// starts a new one. A guard that only reads needs no right to write.
+// starts a new one. The error of a call that gives up quotes the last failure of a check, if there
+// was one. A guard that only reads needs no right to write.
 type Guard struct {
 	store   Store
 	maxKeys int
 	checked atomic.Bool // the store has passed Check
 
-	mu       sync.Mutex
-	checking *sharedCheck // the check that is running or has passed; guarded by mu
+	mu           sync.Mutex
+	checking     *sharedCheck // the check that is running or has passed; guarded by mu
+	checkFailure error        // the last one of any check; guarded by mu
 
 	// locks keeps writers in this process from racing and uploading versions that
 	// are never used. Correctness does not depend on it.
