@@ -152,7 +152,7 @@ func (r *runner) join(ctx context.Context, wasRefused bool) error {
 	if err != nil {
 		return err
 	}
-	return r.serve(ctx, entry)
+	return r.workOnShare(ctx, entry)
 }
 
 // reportShare sets the share with which the metrics compare the partitions that are worked on.
@@ -174,12 +174,12 @@ func isPermanent(err error) bool {
 	return err != nil && !slices.ContainsFunc(temporary, func(target error) bool { return errors.Is(err, target) })
 }
 
-// serve works on the share of entry, which is this process's lease on the roster. It returns nil if
-// that lease is lost.
+// workOnShare works on the share of entry, which is this process's lease on the roster. It returns
+// nil if that lease is lost.
 //
 // It leaves the roster without waiting for work. The other processes take a free partition only if
 // their shares have grown, so one slow call of work would otherwise keep all of ours from moving.
-func (r *runner) serve(ctx context.Context, entry *coordinator.Lease) error {
+func (r *runner) workOnShare(ctx context.Context, entry *coordinator.Lease) error {
 	defer entry.ReleaseAsync()
 	// The context does not come from Bind, because the roster is not an outer lock of work.
 	ctx, cancel := context.WithCancelCause(ctx)

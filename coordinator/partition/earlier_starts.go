@@ -20,23 +20,6 @@ const (
 	quietWait = time.Second
 )
 
-// An identity is what all starts of one process have in common.
-type identity struct {
-	process coordinator.Process
-	value   string
-}
-
-func identityOf(h coordinator.Holder) identity {
-	_, value := parseMetadata(h.Metadata)
-	return identity{h.Process, value}
-}
-
-// self returns the Process that the holders of s's Coordinator have.
-func (s *Set) self() coordinator.Process {
-	status := s.c.Status()
-	return coordinator.Process{Node: status.NodeID, Client: status.Client, Instance: status.Instance}
-}
-
 // startKey returns the key that the starts of one process hold while they wait. It is as long as
 // the longest key of a partition. Two processes that get the same key only delay each other.
 func (s *Set) startKey(id identity) string {
