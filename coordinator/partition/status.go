@@ -1,12 +1,13 @@
 package partition
 
 import (
+	"context"
 	"slices"
 
 	"github.com/palisade-go/palisade/coordinator"
 )
 
-// Status describes a set to an operator. See [Summarize].
+// Status describes a set to an operator. See [Describe].
 type Status struct {
 	// Count is the number of partitions that the oldest process has published. It is 0 if no
 	// process runs the set, and the other fields are then empty.
@@ -36,12 +37,41 @@ type ProcessStatus struct {
 	Owned []int
 }
 
-// Summarize returns the status of the set with the given name, for a tool that does not know its
-// count. It does no I/O. A program that has the [Set] should use [Set.Owners].
+// Describe returns the status of the set with the given name, for a tool that does not know its
+// count. A program that has the [Set] should use [Set.Owners]. The status shows who holds the
+// leases, and not whether their work succeeds.
 //
-// roster is the result of [coordinator.Coordinator.Inspect] for NAME/roster, and keys is that of
-// [coordinator.Coordinator.List] for NAME/partition/. Keys that name no partition are ignored.
-func Summarize(name string, roster coordinator.KeyInfo, keys []coordinator.KeyInfo) Status {
+// Describe reads and fails like [coordinator.Coordinator.List], so it needs a quorum in every
+// group, and the result is not a snapshot of one moment. It returns [coordinator.ErrInvalid] if
+// [New] would not accept name, and [coordinator.ErrPermissionDenied] unless the client's policy
+// allows it to read the roster and every partition.
+func Describe(ctx context.Context, c *coordinator.Coordinator, name string) (Status, error) {
+	s := New(c, name, MaxCount)
+	if err := s.validate(); err != nil {
+		return Status{}, err
+	}
+	roster, err := c.Inspect(ctx, s.rosterKey(), coordinator.WithMaxWaiters(0))
+	if err != nil {
+		return Status{}, err
+	}
+	// A list silently omits the keys that the client may not read, so their partitions would look
+	// free. A policy that allows the prefix itself as a key allows all of them.
+	if _, err := c.Inspect(ctx, s.keyPrefix(), coordinator.WithMaxWaiters(0)); err != nil {
+		return Status{}, err
+	}
+	var keys []coordinator.KeyInfo
+	for info, err := range c.List(ctx, s.keyPrefix(), coordinator.WithMaxWaiters(0)) {
+		if err != nil {
+			return Status{}, err
+		}
+		keys = append(keys, info)
+	}
+	return summarize(name, roster, keys), nil
+}
+
+// summarize returns the status that a set's roster and its partitions' keys show. It ignores keys
+// that name no partition.
+func summarize(name string, roster coordinator.KeyInfo, keys []coordinator.KeyInfo) Status {
 	s := &Set{name: name}
 	inUse := map[int]coordinator.KeyInfo{}
 	var holders []coordinator.Holder

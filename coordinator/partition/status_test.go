@@ -71,7 +71,7 @@ func TestSummarize(t *testing.T) {
 			},
 		},
 	} {
-		got := Summarize("orders", coordinator.KeyInfo{Holders: tt.roster}, tt.keys)
+		got := summarize("orders", coordinator.KeyInfo{Holders: tt.roster}, tt.keys)
 		if len(got.Locked) == 0 {
 			got.Locked = nil
 		}

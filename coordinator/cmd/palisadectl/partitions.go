@@ -22,7 +22,10 @@ partitions without an owner.
 
 OWNED is the number of partitions whose lease a process holds, and SHARE the
 number that it should hold. A process that has crashed keeps both for one TTL.
-A process also owns the partitions on which its work keeps failing.
+
+The command shows leases, and not whether their work succeeds: a process also
+owns the partitions on which its work keeps failing. For those, see the metric
+palisade_partitions_idle and the process's log.
 
 A partition without an owner is free, or locked by the process that is shown:
   free                  no process has taken it yet; see the logs of those
@@ -52,26 +55,12 @@ Exit codes, besides those of every command:
 }
 
 func (c *cli) showPartitions(ctx context.Context, client *coordinator.Coordinator, name string) error {
-	inspect := func(key string) (coordinator.KeyInfo, error) {
-		return retry(ctx, c, func(ctx context.Context) (coordinator.KeyInfo, error) {
-			return client.Inspect(ctx, key, coordinator.WithMaxWaiters(0))
-		})
-	}
-	roster, err := inspect(name + "/roster")
+	status, err := retry(ctx, c, func(ctx context.Context) (partition.Status, error) {
+		return partition.Describe(ctx, client, name)
+	})
 	if err != nil {
 		return err
 	}
-	// A list silently omits the keys that the client may not read, so their partitions would look
-	// free. A policy that allows the prefix itself as a key allows all of them.
-	prefix := name + "/partition/"
-	if _, err := inspect(prefix); err != nil {
-		return err
-	}
-	keys, err := c.readKeys(ctx, client, keyRange{prefix: prefix})
-	if err != nil {
-		return err
-	}
-	status := partition.Summarize(name, roster, keys)
 	if status.Count == 0 {
 		return exitf(exitRefused, "no process runs a set named %q: check that its processes run, and that they pass this name to partition.New", name)
 	}
@@ -195,6 +184,8 @@ func (v partitionsView) render(t table) {
 	for _, p := range v.Processes {
 		t.row(p.Process, p.Value, p.Owned, p.Share, v.note(p))
 	}
+	t.row()
+	t.row("OWNED counts leases. It does not show whether their work succeeds.")
 	if len(v.Unowned) == 0 {
 		return
 	}

@@ -87,6 +87,8 @@ vm#1           a      2      65535  2 starts have this name and value
 vm#2           b      0      0      has left the roster
 client job/vm  -      0      0      has another count, 8
 
+OWNED counts leases. It does not show whether their work succeeds.
+
 STATE        LOCKED BY      PARTITIONS WITHOUT AN OWNER
 revoked      vm#2           1
 other-count  client job/vm  2
