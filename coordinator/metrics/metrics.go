@@ -325,6 +325,7 @@ var (
 	partitionsOwned   = desc("partitions_owned", "Partitions that this process owns, in all sets.")
 	partitionsIdle    = desc("partitions_idle", "Partitions of this process's share that it is not working on, or whose work keeps failing.")
 	partitionCalls    = desc("partition_calls_total", "Routed calls that ran here (local), were sent on (forwarded), or were sent in vain (repeated).", "route")
+	partitionWaiting  = desc("partition_calls_waiting", "Routed calls that wait for an owner to serve their partition (owner), or for their turn (key).", "reason")
 	partitionMoves    = desc("partition_moves_total", "Partitions that this process has taken.")
 	partitionFailures = desc("partition_failures_total", "Calls of a partition's work that failed, returned early or lost their lease.")
 
@@ -338,7 +339,7 @@ var (
 		isClient, isSpare, available, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
 		repairEnabled, repairs, warnings,
-		leading, staleTerms, partitionsOwned, partitionsIdle, partitionCalls, partitionMoves, partitionFailures,
+		leading, staleTerms, partitionsOwned, partitionsIdle, partitionCalls, partitionWaiting, partitionMoves, partitionFailures,
 		certExpiry, certRotateBy, rootsExpiry,
 	}
 )
@@ -369,6 +370,8 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	total(partitionCalls, partitions.LocalCalls.Load(), "local")
 	total(partitionCalls, partitions.ForwardedCalls.Load(), "forwarded")
 	total(partitionCalls, partitions.RepeatedCalls.Load(), "repeated")
+	gauge(partitionWaiting, float64(partitions.WaitingForOwner.Load()), "owner")
+	gauge(partitionWaiting, float64(partitions.WaitingForKey.Load()), "key")
 	total(partitionMoves, partitions.Moves.Load())
 	total(partitionFailures, partitions.Failures.Load())
 	total(staleTerms, bridge.AdminOf(s.node).Elections().StaleTerms.Load())

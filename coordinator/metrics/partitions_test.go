@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -86,6 +88,61 @@ func TestMetrics_RoutedCalls(t *testing.T) {
 	})
 }
 
+func TestMetrics_WaitingCalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, router := runRouter(t, 1)
+		ctx, cancel := context.WithCancel(t.Context())
+		for range 3 {
+			go func() {
+				_ = router.Do(ctx, "a", func(context.Context, int) error { return untilCanceled(ctx, 0, nil) }, refuse)
+			}()
+		}
+		synctest.Wait()
+		require.Subset(t, scrape(t, m), map[string]float64{"partition_calls_waiting owner": 3, "partition_calls_waiting key": 0})
+		time.Sleep(2 * loadTime)
+		require.Subset(t, scrape(t, m), map[string]float64{"partition_calls_waiting owner": 0, "partition_calls_waiting key": 2})
+		cancel()
+		synctest.Wait()
+		require.Subset(t, scrape(t, m), map[string]float64{"partition_calls_waiting owner": 0, "partition_calls_waiting key": 0})
+	})
+}
+
+const loadTime = 50 * time.Millisecond
+
+func refuse(context.Context, partition.Owner) error { return partition.ErrNotOwner }
+
+// runRouter starts a process that serves count partitions, each after loadTime.
+func runRouter(t *testing.T, count int) (*metrics.Metrics, *partition.Router[int]) {
+	c, members := newCluster(t, 1)
+	set := partition.New(c.Node(1).Coordinator(), "orders", count)
+	router := partition.NewRouter[int](set)
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	running.Go(func() {
+		_ = set.Run(t.Context(), "", func(ctx context.Context, p int, lease *coordinator.Lease) error {
+			time.Sleep(loadTime)
+			return router.Serve(ctx, lease, p)
+		})
+	})
+	return members[1], router
+}
+
+// routeCalls starts a process that serves count partitions. At each interval, it makes call number
+// n for a new key, whose result is that of write.
+func routeCalls(t *testing.T, count int, interval time.Duration, write func(ctx context.Context, n int) error) *metrics.Metrics {
+	m, router := runRouter(t, count)
+	var calls sync.WaitGroup
+	t.Cleanup(calls.Wait)
+	calls.Go(func() {
+		for n := 0; t.Context().Err() == nil; n++ {
+			local := func(ctx context.Context, _ int) error { return write(ctx, n) }
+			calls.Go(func() { _ = router.Do(t.Context(), fmt.Sprint(n), local, refuse) })
+			time.Sleep(interval)
+		}
+	})
+	return m
+}
+
 func untilCanceled(ctx context.Context, _ int, _ *coordinator.Lease) error {
 	<-ctx.Done()
 	return nil
@@ -134,6 +191,28 @@ var idleCases = map[string]idleCase{
 	"database times out": {fires: true, start: func(t *testing.T) *metrics.Metrics {
 		m, _ := runSet(t, locktest.New(t, 1), 1, failAfter(time.Second, 30*time.Second, 2*time.Second, 25*time.Second))
 		return m
+	}},
+	"every routed call fails": {fires: true, start: func(t *testing.T) *metrics.Metrics {
+		return routeCalls(t, 1, time.Second, func(context.Context, int) error { return io.EOF })
+	}},
+	"every routed call times out": {fires: true, start: func(t *testing.T) *metrics.Metrics {
+		return routeCalls(t, 1, time.Second, func(ctx context.Context, _ int) error {
+			ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+			defer cancel()
+			<-ctx.Done()
+			return ctx.Err()
+		})
+	}},
+	"some routed calls fail": {start: func(t *testing.T) *metrics.Metrics {
+		return routeCalls(t, 1, 410*time.Millisecond, func(_ context.Context, n int) error {
+			if n%7 == 0 {
+				return io.EOF
+			}
+			return nil
+		})
+	}},
+	"rare routed calls fail": {start: func(t *testing.T) *metrics.Metrics {
+		return routeCalls(t, 64, 3*time.Second, func(context.Context, int) error { return io.EOF })
 	}},
 	"full quota": {fires: true, start: func(t *testing.T) *metrics.Metrics {
 		small := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.ClientLimits.MaxBytes = 1 << 20 })

@@ -31,6 +31,7 @@ type claim struct {
 	partition int
 	ctx       context.Context
 	stop      context.CancelCauseFunc
+	failing   failingKeys
 }
 
 func (c *claim) ended() bool { return c.ctx.Err() != nil }
@@ -53,25 +54,12 @@ func (r *runner) start(ctx context.Context, p int, lease *coordinator.Lease, end
 // For the same reason, a claim whose lease has ended is given up.
 func (r *runner) keep(c *claim, lease *coordinator.Lease) {
 	defer c.stop(nil)
-	backoff := wait.Backoff{Base: minRestartDelay}
-	var trial time.Duration
+	history := workHistory{backoff: wait.Backoff{Base: minRestartDelay}}
 	for {
 		began := time.Now()
-		backoff.Limit = maxRestartDelay
-		if call := r.call(c, lease, trial); call.err() != nil {
-			backoff.Limit = maxReloadDelay
-		}
-		lasted := time.Since(began)
-		if lasted > maxRestartDelay { // after a long run, this is a new failure
-			backoff.Reset()
-		}
-		// Work that always fails after a timeout of 30 seconds is running nearly all the time. So
-		// the next call counts as working only once it has clearly outlasted the recent ones.
-		trial = max(trial, lasted+maxRestartDelay)
-		if lasted > maxRepeatedFailure {
-			trial = 0
-		}
-		wait.For(c.ctx, lease.Done(), backoff.Next())
+		call := r.call(c, lease, history.trial)
+		delay := history.add(call, began)
+		wait.For(c.ctx, lease.Done(), delay)
 		held := lease.Held()
 		_ = lease.Release(c.ctx) // an unconfirmed release continues in the background
 		if !held {
@@ -86,4 +74,38 @@ func (r *runner) keep(c *claim, lease *coordinator.Lease) {
 			return
 		}
 	}
+}
+
+// A workHistory is what a claim remembers of its calls of work that have ended.
+type workHistory struct {
+	backoff wait.Backoff
+	// trial is how long the next call must last for the metrics to count it as working.
+	trial time.Duration
+}
+
+// add records a call of work that has just ended, and returns the delay before the next.
+func (h *workHistory) add(call *workCall, began time.Time) time.Duration {
+	lasted := time.Since(began)
+	h.backoff.Limit = maxRestartDelay
+	isNewFailure := lasted > maxRestartDelay
+	expectsFailure := lasted <= maxRepeatedFailure
+	if failure := call.failure.Load(); failure != nil {
+		// A key that keeps failing is held back for holdTime after each load. So the partition
+		// loads no more often than with the longest delay, but serves its other keys meanwhile.
+		h.backoff.Limit = maxReloadDelay
+		isNewFailure = time.Since(call.loaded) >= holdTime
+		// One failed call among others that succeed does not make the partition idle.
+		expectsFailure = failure.isEarly && !call.succeeded.Load()
+	}
+
+	if isNewFailure {
+		h.backoff.Reset()
+	}
+	// Work that always fails after a timeout of 30 seconds is running nearly all the time. So the
+	// next call counts as working only once it has clearly outlasted the recent ones.
+	h.trial = max(h.trial, lasted+maxRestartDelay)
+	if !expectsFailure {
+		h.trial = 0
+	}
+	return h.backoff.Next()
 }

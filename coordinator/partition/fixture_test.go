@@ -54,6 +54,7 @@ type process struct {
 	*locktest.Node
 	set    *partition.Set
 	router *partition.Router[*state]
+	ctx    context.Context // of Run
 	cancel context.CancelFunc
 	result <-chan error // of Run
 }
@@ -93,7 +94,7 @@ func (f *fixture) crash(p *process, opts ...coordinator.AcquireOption) *process 
 
 func (f *fixture) startOn(node *locktest.Node, count int, opts ...coordinator.AcquireOption) *process {
 	ctx, cancel := context.WithCancel(f.Context())
-	p := &process{Node: node, set: partition.New(node.Coordinator(), "orders", count, opts...), cancel: cancel}
+	p := &process{Node: node, set: partition.New(node.Coordinator(), "orders", count, opts...), ctx: ctx, cancel: cancel}
 	p.router = partition.NewRouter[*state](p.set)
 	f.mu.Lock()
 	f.latest[p.value()] = p

@@ -13,6 +13,8 @@ func identityOf(h coordinator.Holder) identity {
 	return identity{h.Process, value}
 }
 
+func (o Owner) identity() identity { return identity{o.Process, o.Value} }
+
 // self returns the Process that the holders of s's Coordinator have.
 func (s *Set) self() coordinator.Process {
 	status := s.c.Status()

@@ -57,6 +57,8 @@ type Set struct {
 	name  string
 	count int
 	opts  []coordinator.AcquireOption
+
+	running registry
 }
 
 // New returns the Set of the partitions 0 to count-1. It does no I/O. Keys that begin with name and

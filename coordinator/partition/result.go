@@ -3,6 +3,8 @@ package partition
 import (
 	"errors"
 	"fmt"
+
+	"github.com/palisade-go/palisade/token"
 )
 
 // Unchanged marks err as the error of a routed call that has changed nothing, in memory or
@@ -12,6 +14,10 @@ import (
 //
 // Use it for a failed write only if that was certainly rolled back, as after the violation of a
 // constraint. After a timeout or a broken connection, the write may have been applied.
+//
+// The partition still loads again if err matches [token.ErrUnknownOutcome], because the write may
+// have been applied. The same holds for [token.ErrStale], because a later owner may have written,
+// unless a [token.StaleError] shows that the rejected token was another lock's.
 func Unchanged(err error) error {
 	if err == nil {
 		return nil
@@ -22,6 +28,17 @@ func Unchanged(err error) error {
 type unchangedError struct{ error }
 
 func (e *unchangedError) Unwrap() error { return e.error }
+
+// keepsState reports whether a partition's state may still be used after a call has returned err.
+// own is the token of the partition's lease.
+func keepsState(err error, own token.Token) bool {
+	if !isUnchanged(err) || errors.Is(err, token.ErrUnknownOutcome) {
+		return false
+	}
+	var stale *token.StaleError
+	isOtherLock := errors.As(err, &stale) && stale.Given != 0 && stale.Given != own
+	return isOtherLock || !errors.Is(err, token.ErrStale)
+}
 
 // isUnchanged reports whether err comes from Unchanged. Unlike errors.As, it does not search a list
 // of errors, whose other parts may report a change.

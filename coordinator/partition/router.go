@@ -9,7 +9,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
-	"github.com/palisade-go/palisade/token"
 )
 
 // ErrNotOwner means that a call did not run, because the process does not serve its key.
@@ -39,7 +38,8 @@ type Router[S any] struct {
 }
 
 // NewRouter returns a Router for set. It does no I/O. If set is invalid, the methods return
-// [coordinator.ErrInvalid]. A process that only routes needs neither [Set.Run] nor [Router.Serve].
+// [coordinator.ErrInvalid]. In a process that owns partitions, set must be the Set whose [Set.Run]
+// it calls. A process that only routes needs neither Run nor [Router.Serve].
 func NewRouter[S any](set *Set) *Router[S] {
 	if set == nil {
 		return &Router[S]{err: invalidf("set is nil")}
@@ -62,8 +62,14 @@ func NewRouter[S any](set *Set) *Router[S] {
 // DoLocal has refused it, or nothing was sent. Do then looks for the owner again. It returns any
 // other result of forward as it is. After such an error, the call may have run, or may still run.
 //
-// While the partition has no owner or is loading, Do blocks until ctx is done. After a crash, that
-// takes up to one TTL. The error then matches both the context's error and [ErrNoOwner].
+// The context of forward ends when forward returns, so forward must read its whole answer first. It
+// also ends 5 seconds after the owner has left the roster, as a frozen process does after one TTL.
+// If forward then fails, Do returns [token.ErrUnknownOutcome].
+//
+// While the partition has no owner or is loading, Do blocks. After a crash, that takes up to one
+// TTL. The calls that have waited go on in any order, within about 100 milliseconds of the load's
+// end. If ctx is done first, the call has not run. The error then matches both the context's error
+// and [ErrNoOwner], and quotes the owner's value and the last refusal.
 //
 // Do asks the cluster only if it does not know the owner, so it goes on working during an outage
 // that the leases outlast. If it must ask, it can fail with:
@@ -77,47 +83,11 @@ func (r *Router[S]) Do(
 	if forward == nil {
 		return invalidf("forward is nil")
 	}
-	var refusedBy token.Token
-	for {
-		if err := r.DoLocal(ctx, key, local); !errors.Is(err, ErrNotOwner) {
-			return err
-		}
-		p := r.set.Of(key)
-		owner, err := r.table().owner(p)
-		if err != nil {
-			return err
-		}
-		if owner.Token != 0 && owner.Token != refusedBy && !r.awaitsServe(p, owner) {
-			err := forward(ctx, owner)
-			if !errors.Is(err, ErrNotOwner) {
-				r.counters.ForwardedCalls.Add(1)
-				return err
-			}
-			r.counters.RepeatedCalls.Add(1)
-			refusedBy = owner.Token
-			if ctx.Err() == nil {
-				continue // another call may already have found the next owner
-			}
-		}
-		if err := r.table().refresh(ctx, p); err != nil {
-			return err
-		}
-		refusedBy = 0 // the owner may have been loading
+	if err := r.checkCall(ctx, local); err != nil {
+		return err
 	}
-}
-
-// awaitsServe reports whether owner is this process, so that forwarding a call would be in vain.
-// That is not so if another router of this process serves the partition.
-func (r *Router[S]) awaitsServe(p int, owner Owner) bool {
-	runID := bridge.RunID{Name: r.set.name, Value: owner.Value}
-	if owner.Process != r.table().self || r.counters.Calls(runID) == 0 {
-		return false
-	}
-	r.adding.Lock()
-	defer r.adding.Unlock()
-	work := r.set.workCallOf(r.set.key(p), owner.Token)
-	isServed := work != nil && work.served.Load() && work.ctx.Err() == nil
-	return !isServed || r.servers[p].Load() != nil
+	c := routedCall[S]{Router: r, partition: r.set.Of(key), key: key, local: local, forward: forward}
+	return c.run(ctx)
 }
 
 // DoLocal calls local with the state of key's partition, and returns its error. It blocks until the
@@ -129,7 +99,8 @@ func (r *Router[S]) awaitsServe(p int, owner Owner) bool {
 //
 // If local returns an error or panics, memory may differ from what is stored. No further call then
 // starts on that state, and the partition loads again. A panic continues. To return an error
-// without that, use [Unchanged].
+// without that, use [Unchanged]. If a call fails within 5 seconds of a load, the calls for its key
+// wait for about half a second after the next load, so that other keys are served meanwhile.
 //
 // If the lease is lost during the call, DoLocal returns the lease's error even if local returns
 // nil. The error of a call that has run never matches ErrNotOwner or [ErrNoOwner].
@@ -140,6 +111,18 @@ func (r *Router[S]) awaitsServe(p int, owner Owner) bool {
 //     through context.WithoutCancel. Two such calls could wait for each other's keys.
 //   - [coordinator.ErrInvalid]: the set is invalid, or an argument is nil.
 func (r *Router[S]) DoLocal(ctx context.Context, key string, local func(context.Context, S) error) error {
+	if err := r.checkCall(ctx, local); err != nil {
+		return err
+	}
+	s := r.servers[r.set.Of(key)].Load()
+	if s == nil {
+		return ErrNotOwner
+	}
+	return s.do(ctx, key, local)
+}
+
+// checkCall returns the error of a call that must not begin.
+func (r *Router[S]) checkCall(ctx context.Context, local func(context.Context, S) error) error {
 	switch {
 	case r.err != nil:
 		return r.err
@@ -147,12 +130,6 @@ func (r *Router[S]) DoLocal(ctx context.Context, key string, local func(context.
 		return invalidf("context or function is nil")
 	case ctx.Value(callKey{}) != nil:
 		return errNestedCall
-	case ctx.Err() != nil:
-		return ctx.Err()
 	}
-	s := r.servers[r.set.Of(key)].Load()
-	if s == nil {
-		return ErrNotOwner
-	}
-	return r.do(ctx, s, key, local)
+	return ctx.Err()
 }

@@ -24,7 +24,9 @@ func (f *fixture) do(ctx context.Context, router *partition.Router[*state], key 
 		f.mu.Lock()
 		p := f.latest[owner.Value]
 		f.mu.Unlock()
-		assert.NotSame(f, router, p.router, "a router must not forward to itself")
+		// Once Run has ended, a process cannot tell that the owner is its own crashed start.
+		isRunning := p.ctx.Err() == nil
+		assert.False(f, isRunning && router == p.router, "a router must not forward to itself")
 		return p.router.DoLocal(ctx, key, local)
 	})
 }
@@ -58,7 +60,9 @@ func TestDo_KnownOwnerNeedsNoCluster(t *testing.T) {
 		f.join(3)
 		f.settle(soon)
 		_, router := f.caller(f.count)
-		routers := []*partition.Router[*state]{router, f.processes[0].router, partition.NewRouter[*state](f.processes[0].set)}
+		owner := f.processes[0]
+		otherSet := partition.New(owner.Coordinator(), "orders", f.count)
+		routers := []*partition.Router[*state]{router, owner.router, partition.NewRouter[*state](owner.set), partition.NewRouter[*state](otherSet)}
 		for _, router := range routers {
 			f.callEach(router)
 		}
@@ -137,7 +141,9 @@ func TestDo_OtherGroupIsDown(t *testing.T) {
 		for _, n := range f.ownedBy(nil) {
 			go func() { _ = f.do(ctx, router, f.keyIn(n), doNothing) }()
 		}
+		began := time.Now()
 		harness.Parallel(len(owned), func(i int) { assert.NoError(f, f.do(ctx, router, f.keyIn(owned[i]), doNothing)) })
+		require.Less(f, time.Since(began), 2*soon)
 		f.cluster.Heal()
 	}, twoGroups)
 }

@@ -3,28 +3,17 @@ package partition
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/internal/guard"
 )
-
-// MaxWaitingCalls is the maximum number of calls that wait for their turn on one key of a [Router].
-const MaxWaitingCalls = 10_000
 
 // drainTimeout is how long running calls may go on when their partition moves or must load again.
 // It leaves work time to return before stopTimeout.
 const drainTimeout = 3 * time.Second
 
-var (
-	errDrainTimeout = fmt.Errorf("partition: the call was still running %v after its partition began to stop", drainTimeout)
-	errPanicked     = errors.New("partition: a call panicked")
-	errTooManyCalls = fmt.Errorf("partition: %w: %d calls are waiting for the key: try again later",
-		coordinator.ErrLimitExceeded, MaxWaitingCalls)
-)
+var errDrainTimeout = fmt.Errorf("partition: the call was still running %v after its partition began to stop", drainTimeout)
 
 // Serve runs this process's calls for one partition on state. Call it from the work function of
 // [Set.Run], with that function's context and lease, once the fence is raised and the state loaded.
@@ -38,8 +27,7 @@ var (
 // first call that failed, or that of the lease, and work's context is canceled.
 //
 // Serve returns [coordinator.ErrInvalid] if the lease is not that of a running work function of the
-// router's set, or was already passed to any router's Serve. It returns [ErrCountMismatch] if that
-// function's set has another count.
+// Set that was passed to [NewRouter], or was already passed to any router's Serve.
 func (r *Router[S]) Serve(ctx context.Context, lease *coordinator.Lease, state S) error {
 	work, err := r.workOf(ctx, lease)
 	if err != nil {
@@ -53,7 +41,7 @@ func (r *Router[S]) Serve(ctx context.Context, lease *coordinator.Lease, state S
 	calls, unbind := lease.Bind(draining)
 	defer unbind()
 
-	s := &server[S]{state: state, lease: lease, work: work, accepting: accepting, calls: calls}
+	s := &server[S]{state: state, lease: lease, work: work, counters: r.counters, accepting: accepting, calls: calls}
 	s.keys.MaxWaiters = MaxWaitingCalls
 	if err := r.add(s); err != nil {
 		return err
@@ -75,14 +63,10 @@ func (r *Router[S]) workOf(ctx context.Context, lease *coordinator.Lease) (*work
 	if ctx == nil || lease == nil {
 		return nil, invalidf("context or lease is nil")
 	}
-	work := r.set.workCallOf(lease.Key(), lease.Token())
-	if work == nil || work.set.name != r.set.name {
-		return nil, invalidf("the lease on %q is not that of a running work function of the set %q: call Serve from that function",
-			lease.Key(), r.set.name)
-	}
-	if work.set.count != r.set.count {
-		return nil, fmt.Errorf("%w: the router has %d partitions, but Run has %d: use one Set for both",
-			ErrCountMismatch, r.set.count, work.set.count)
+	work := r.set.running.find(lease.Key(), lease.Token())
+	if work == nil {
+		return nil, invalidf("the lease on %q is not that of a running work function of the set %q: "+
+			"call Serve from that function, and use one Set for Run and NewRouter", lease.Key(), r.set.name)
 	}
 	return work, nil
 }
@@ -101,74 +85,8 @@ func (r *Router[S]) add(s *server[S]) error {
 	if err := s.lease.Err(); err != nil {
 		return err
 	}
+	s.work.loaded = time.Now()
+	s.work.failing.hold(s.accepting, &s.keys)
 	r.servers[s.work.partition].Store(s)
 	return nil
-}
-
-// A server is the state of one call of Serve.
-type server[S any] struct {
-	state     S
-	lease     *coordinator.Lease
-	work      *workCall
-	accepting context.Context // done when no further call may start
-	calls     context.Context // done when the running calls must stop
-	keys      guard.KeyMutex
-
-	mu      sync.Mutex
-	waiting bool // running.Wait has been called, so running.Add must not be
-	running sync.WaitGroup
-}
-
-// start counts a call as running, unless no further call may start.
-func (s *server[S]) start() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.waiting || s.accepting.Err() != nil || !s.lease.Held() {
-		return false
-	}
-	s.running.Add(1)
-	return true
-}
-
-// wait waits for the running calls.
-func (s *server[S]) wait() {
-	s.mu.Lock()
-	s.waiting = true
-	s.mu.Unlock()
-	s.running.Wait()
-}
-
-// do waits for the turn of key, and calls local. It returns ErrNotOwner if the server stops first.
-func (r *Router[S]) do(ctx context.Context, s *server[S], key string, local func(context.Context, S) error) error {
-	unlock, err := s.keys.LockUnless(ctx, key, s.accepting.Done())
-	switch {
-	case errors.Is(err, guard.ErrStopped):
-		return ErrNotOwner
-	case errors.Is(err, guard.ErrTooManyWaiters):
-		return errTooManyCalls
-	case err != nil:
-		return err
-	}
-	defer unlock()
-	if !s.start() {
-		return ErrNotOwner
-	}
-	defer s.running.Done()
-	r.counters.LocalCalls.Add(1)
-
-	// The failure is recorded before the key is unlocked. Otherwise the next call for the key would
-	// start on memory that may differ from the database.
-	failure := errPanicked
-	defer func() {
-		if failure != nil {
-			s.work.fail(failure)
-		}
-	}()
-	err = local(&callContext{s.calls, context.WithoutCancel(ctx)}, s.state)
-	leaseErr := s.lease.Err()
-	failure = err
-	if isUnchanged(err) || leaseErr != nil { // after a loss, Serve reports that instead
-		failure = nil
-	}
-	return resultOf(err, leaseErr)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/partition"
+	"github.com/palisade-go/palisade/token"
 )
 
 // A state is what one call of Serve has.
@@ -106,7 +107,9 @@ func TestServe_CallsTakeTurns(t *testing.T) {
 		require.Nil(f, third.ctx)
 
 		giveUp()
-		require.ErrorIs(f, harness.Receive(f, second.result), context.Canceled)
+		err := harness.Receive(f, second.result)
+		require.ErrorIs(f, err, context.Canceled)
+		require.ErrorContains(f, err, "did not run")
 		require.NoError(f, first.end(nil))
 		require.Nil(f, second.ctx)
 		require.NotNil(f, third.ctx)
@@ -160,17 +163,6 @@ func TestServe_CallFails(t *testing.T) {
 	}
 }
 
-func TestServe_FailingKeyDelaysOthersBriefly(t *testing.T) {
-	runServing(t, func(f *fixture, p *process, _ *state) {
-		for range 10 {
-			require.Equal(f, io.EOF, f.hold(f.Context(), p, "a").end(io.EOF))
-			began := time.Now()
-			f.stateOf(p.router, "b")
-			require.Less(f, time.Since(began), time.Second)
-		}
-	})
-}
-
 func TestServe_CallPanics(t *testing.T) {
 	runServing(t, func(f *fixture, p *process, s *state) {
 		require.PanicsWithValue(f, "bug", func() {
@@ -188,6 +180,23 @@ func TestServe_Unchanged(t *testing.T) {
 		require.ErrorIs(f, f.hold(f.Context(), p, "a").end(wrapped), io.EOF)
 		require.NoError(f, partition.Unchanged(nil))
 		require.Same(f, s, f.stateOf(p.router, "a"))
+	})
+}
+
+func TestServe_UnchangedCannotHideDoubt(t *testing.T) {
+	runServing(t, func(f *fixture, p *process, s *state) {
+		rejected := func(tok token.Token) error { return &token.StaleError{Given: tok, Highest: tok + 1} }
+		loadsAgain := func(err error) bool {
+			before := s
+			require.Equal(f, err, f.hold(f.Context(), p, "a").end(partition.Unchanged(err)))
+			time.Sleep(soon)
+			s = f.stateOf(p.router, "a")
+			return s != before
+		}
+		require.True(f, loadsAgain(fmt.Errorf("commit: %w", token.ErrUnknownOutcome)))
+		require.True(f, loadsAgain(token.ErrStale))
+		require.True(f, loadsAgain(rejected(s.lease.Token())))
+		require.False(f, loadsAgain(rejected(s.lease.Token()-1)), "the token is another lock's")
 	})
 }
 
@@ -342,9 +351,10 @@ func TestServe_BadLease(t *testing.T) {
 		ctx, cancel := context.WithTimeout(f.Context(), time.Second)
 		defer cancel()
 		require.ErrorIs(f, p.router.Serve(ctx, s.lease, nil), coordinator.ErrInvalid)
-		require.ErrorIs(f, routerOf("orders", 1).Serve(ctx, s.lease, nil), coordinator.ErrInvalid)
+		require.ErrorContains(f, partition.NewRouter[*state](p.set).Serve(ctx, s.lease, nil), "already called")
+		require.ErrorContains(f, routerOf("orders", 1).Serve(ctx, s.lease, nil), "use one Set")
 		require.ErrorContains(f, routerOf("other", 1).Serve(ctx, s.lease, nil), `of the set "other"`)
-		require.ErrorIs(f, routerOf("orders", 2).Serve(ctx, s.lease, nil), partition.ErrCountMismatch)
+		require.ErrorIs(f, routerOf("orders", 2).Serve(ctx, s.lease, nil), coordinator.ErrInvalid)
 		require.ErrorIs(f, p.router.Serve(ctx, nil, nil), coordinator.ErrInvalid)
 
 		plain, err := c.Acquire(f.Context(), "other/partition/0")

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -17,57 +16,11 @@ import (
 // stopTimeout is how long work may take to return after a cancellation, before a warning is logged.
 const stopTimeout = 5 * time.Second
 
-var (
-	errReturnedEarly = errors.New("work returned nil before its context was canceled")
-	errCallFailed    = errors.New("partition: a routed call has failed")
-)
-
-// A workCall is what a [Router] needs of a running call of work.
-type workCall struct {
-	set       *Set
-	partition int
-	ctx       context.Context // as passed to work
-	cancel    context.CancelCauseFunc
-
-	served  atomic.Bool           // Serve has been called with the lease
-	failure atomic.Pointer[error] // of the first routed call that has failed
-}
-
-// workCalls maps the leaseID of each running call of work to its *workCall.
-var workCalls sync.Map
-
-type leaseID struct {
-	c     *coordinator.Coordinator
-	key   string
-	token token.Token
-}
-
-// workCallOf returns the running call of work that has the given lease of this process, or nil.
-func (s *Set) workCallOf(key string, tok token.Token) *workCall {
-	value, _ := workCalls.Load(leaseID{s.c, key, tok})
-	call, _ := value.(*workCall)
-	return call
-}
-
-// fail records the failure of a routed call, and cancels work.
-//
-// The cause is not err. Serve returns err, and work passes it on. errors.Is would then compare err
-// with itself, which panics if it contains a map.
-func (w *workCall) fail(err error) {
-	w.failure.CompareAndSwap(nil, &err)
-	w.cancel(errCallFailed)
-}
-
-// err returns the first error that was passed to fail, or nil.
-func (w *workCall) err() error {
-	if failure := w.failure.Load(); failure != nil {
-		return *failure
-	}
-	return nil
-}
+var errReturnedEarly = errors.New("work returned nil before its context was canceled")
 
 // call calls work once, and reports any failure. It releases the lease only if work panics. The
-// metrics count the partition as idle until the call has lasted for trial.
+// metrics count the partition as idle until the call has lasted for trial, or a routed call has
+// succeeded.
 func (r *runner) call(c *claim, lease *coordinator.Lease, trial time.Duration) *workCall {
 	counters := r.process.Partitions()
 	counters.Owned.Add(1)
@@ -78,16 +31,16 @@ func (r *runner) call(c *claim, lease *coordinator.Lease, trial time.Duration) *
 	ctx, unbind := lease.Bind(parent)
 	defer unbind()
 
-	call := &workCall{set: r.Set, partition: c.partition, ctx: ctx, cancel: cancel}
-	id := leaseID{r.c, lease.Key(), lease.Token()}
-	workCalls.Store(id, call)
-	defer workCalls.Delete(id)
-
-	passed := time.AfterFunc(trial, func() {
+	markWorking := sync.OnceFunc(func() {
 		r.gauges.Working.Add(1)
 		context.AfterFunc(ctx, func() { r.gauges.Working.Add(-1) })
 	})
+	passed := time.AfterFunc(trial, markWorking)
 	defer passed.Stop()
+
+	call := &workCall{partition: c.partition, ctx: ctx, cancel: cancel, failing: &c.failing, markWorking: markWorking}
+	r.running.add(lease, call)
+	defer r.running.remove(lease)
 
 	working, finish := context.WithCancel(context.Background())
 	defer finish()

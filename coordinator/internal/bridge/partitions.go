@@ -17,6 +17,9 @@ type Partitions struct {
 	ForwardedCalls atomic.Uint64 // those that it forwarded, and that were not refused
 	RepeatedCalls  atomic.Uint64 // times that a forwarded call was refused
 
+	WaitingForOwner atomic.Int64 // routed calls whose partition nobody serves
+	WaitingForKey   atomic.Int64 // routed calls that wait for their key's turn
+
 	mu   sync.Mutex
 	runs map[RunID]*Run
 }

@@ -1,0 +1,145 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+)
+
+const (
+	// Bounds of the exponential backoff between the probes of one gate.
+	minProbeInterval = 2 * time.Millisecond
+	maxProbeInterval = 100 * time.Millisecond
+	// minProbeTimeout is how long a probe must stay unanswered, at least, to count as accepted.
+	minProbeTimeout = 20 * time.Millisecond
+)
+
+// errRetry is the cause with which a gate opens if its calls should be sent again.
+var errRetry = errors.New("partition: the partition may be served again")
+
+// A gate holds back a router's calls for a partition that nobody serves.
+//
+// Only a call can find out whether the owner has finished loading. If every waiting call tried, the
+// forwards would grow with the waiters, just when the owner or its database is in trouble. So:
+//
+//  1. A call that is refused, or finds no owner, closes the gate. Later calls wait there too.
+//  2. At growing intervals, the gate lets one call through as a probe. If that is refused, it waits
+//     again.
+//  3. When a probe is accepted, the gate opens, and all calls go on. A gate never closes again: the
+//     next refusal makes a new one.
+//
+// The probe is chosen at random. The call that has waited longest is about to time out, so under
+// steady traffic no such probe would live to get its answer. And if calls that keep failing always
+// came first, each would make the partition load again before any other call was sent.
+type gate struct {
+	ctx  context.Context // done when the gate is open
+	open context.CancelCauseFunc
+	// changed signals that the partition has, or is about to get, another owner.
+	changed chan struct{}
+
+	mu      sync.Mutex
+	waiters map[chan struct{}]bool // a waiter's channel is closed when it is to probe
+	refusal refusal                // the last one, or zero
+}
+
+// A refusal is an answer of forward that matches ErrNotOwner.
+type refusal struct {
+	owner Owner
+	err   error
+	took  time.Duration
+}
+
+// newGate returns a closed gate. When ctx is done, it opens, and its calls fail with the cause.
+func newGate(ctx context.Context) *gate {
+	g := &gate{changed: make(chan struct{}, 1), waiters: map[chan struct{}]bool{}}
+	g.ctx, g.open = context.WithCancelCause(ctx)
+	return g
+}
+
+// run chooses probes until the gate opens. It opens the gate itself when calls no longer wait
+// there.
+func (g *gate) run() {
+	backoff := wait.Backoff{Base: minProbeInterval, Limit: maxProbeInterval}
+	lastProbe := time.Now()
+	for {
+		select {
+		case <-time.After(backoff.Next()):
+		case <-g.changed:
+			backoff.Reset()
+		case <-g.ctx.Done():
+			return
+		}
+		// A lone call does not wait while it probes. Opening at once would restart its backoff.
+		if g.chooseProbe() {
+			lastProbe = time.Now()
+		} else if time.Since(lastProbe) > maxProbeInterval {
+			g.open(errRetry)
+		}
+	}
+}
+
+// chooseProbe lets one waiting call through. It reports false if there is none.
+func (g *gate) chooseProbe() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for chosen := range g.waiters { // in random order
+		delete(g.waiters, chosen)
+		close(chosen)
+		return true
+	}
+	return false
+}
+
+// wait blocks until the gate opens, the caller is chosen as a probe, or ctx is done. It returns an
+// error only if the gate has opened because its calls must fail.
+func (g *gate) wait(ctx context.Context) (isProbe bool, err error) {
+	chosen := make(chan struct{})
+	g.mu.Lock()
+	g.waiters[chosen] = true
+	g.mu.Unlock()
+	defer func() {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		delete(g.waiters, chosen)
+	}()
+
+	select {
+	case <-chosen:
+		return true, nil
+	case <-ctx.Done():
+		return false, nil
+	case <-g.ctx.Done():
+	}
+	if cause := context.Cause(g.ctx); !errors.Is(cause, errRetry) {
+		return false, cause
+	}
+	return false, nil
+}
+
+// probeTimeout returns how long a probe to owner must stay unanswered to count as accepted.
+//
+// An owner answers only when the call has run, and the other calls must not wait for a slow one.
+// But a refusal takes time too, such as a dial timeout if the owner's machine is down. With a fixed
+// timeout, each of those probes would open the gate.
+func (g *gate) probeTimeout(owner Owner) time.Duration {
+	last := g.lastRefusal()
+	if last.owner.identity() != owner.identity() {
+		return minProbeTimeout
+	}
+	return minProbeTimeout + 2*last.took
+}
+
+func (g *gate) lastRefusal() refusal {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.refusal
+}
+
+func (g *gate) setRefusal(last refusal) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.refusal = last
+}
