@@ -27,14 +27,20 @@ func (w *readWriter) Write(p []byte) (int, error) {
 	return w.ResponseWriter.Write(p)
 }
 
-// ReadFrom implements io.ReaderFrom, which lets the server use sendfile.
+// ReadFrom implements io.ReaderFrom, which lets the server use sendfile once the response has a
+// status. http.ServeContent sends one before it copies.
+//
+// A copy that begins the response goes through Write. Otherwise:
+//
+//  1. The server reads the first bytes of src, and sends 200 without a call of begin.
+//  2. src panics. The guard knows of no status, so it does not abort the response.
+//  3. A recovery middleware stops the panic, and the client takes a part of the body for all of it.
 func (w *readWriter) ReadFrom(src io.Reader) (int64, error) {
-	w.setHeaders(http.StatusOK) // an empty src sends no header, so this is not begin
-	n, err := io.Copy(w.ResponseWriter, src)
-	if n > 0 {
-		w.begin(http.StatusOK)
+	if w.status == 0 {
+		withoutReadFrom := struct{ io.Writer }{w}
+		return io.Copy(withoutReadFrom, src)
 	}
-	return n, err
+	return io.Copy(w.ResponseWriter, src)
 }
 
 // FlushError supports http.ResponseController.

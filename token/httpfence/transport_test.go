@@ -466,7 +466,6 @@ func TestTransport_OtherRequestOfBaseIsNoCopy(t *testing.T) {
 	require.ErrorIs(t, httpfence.Error(resp), token.ErrStale)
 }
 
-// A middleware before the guard recovers from the handler's panic, and sends no error status.
 // requireNoSuccess sends a write, a read and a shared read to server. Each must fail.
 func requireNoSuccess(t *testing.T, server *httptest.Server) {
 	t.Helper()
@@ -496,6 +495,11 @@ func recovering(next http.Handler, answer func(http.ResponseWriter)) http.Handle
 
 func sendNothing(http.ResponseWriter) {}
 
+type panickingReader struct{}
+
+func (panickingReader) Read([]byte) (int, error) { panic("a fault") }
+
+// A middleware before the guard recovers from the handler's panic, and sends no error status.
 func TestTransport_PanicIsNoSuccess(t *testing.T) {
 	guard := newService(t, httpfence.Config{}).guard
 	for name, answer := range map[string]func(http.ResponseWriter){
@@ -545,6 +549,10 @@ func TestTransport_PanicAfterStatusIsNoSuccess(t *testing.T) {
 	}
 	sendStatus := func(w http.ResponseWriter) { w.WriteHeader(http.StatusCreated) }
 	copyPart := func(w http.ResponseWriter) { _, _ = io.CopyN(w, strings.NewReader("text"), 2) }
+	panicInCopy := func(w http.ResponseWriter) {
+		src := io.MultiReader(strings.NewReader("te"), panickingReader{})
+		_, _ = io.CopyN(w, src, 4)
+	}
 	for name, tc := range map[string]struct {
 		handler http.Handler
 		http2   bool
@@ -552,6 +560,7 @@ func TestTransport_PanicAfterStatusIsNoSuccess(t *testing.T) {
 		"HTTP/1":         {handler: panicAfter(sendStatus)},
 		"HTTP/2":         {handler: panicAfter(sendStatus), http2: true},
 		"part of a body": {handler: panicAfter(copyPart)},
+		"during a copy":  {handler: panicAfter(panicInCopy)},
 		"TimeoutHandler": {handler: http.TimeoutHandler(panicAfter(sendStatus), time.Hour, "")},
 	} {
 		t.Run(name, func(t *testing.T) {
