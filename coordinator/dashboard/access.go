@@ -7,8 +7,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 )
 
 // The texts of these errors are the bodies of 403 responses.
@@ -16,8 +14,7 @@ var (
 	errDenied      = errors.New("forbidden")
 	errNoAuthorize = errors.New("forbidden: the dashboard shows lock keys, so by default it serves nobody. " +
 		"To admit callers, set Authorize in dashboard.Options, which is the field Dashboard of observe.Options. " +
-		"If no proxy runs on this machine or in this pod, set it to dashboard.LocalOnly, which admits localhost and kubectl port-forward. " +
-		"A member in development mode admits localhost without a setting, once it is open")
+		"If no proxy runs on this machine or in this pod, set it to dashboard.LocalOnly, which admits localhost and kubectl port-forward")
 	errNotLocal = errors.New("forbidden: this dashboard serves only local callers. " +
 		"Open it at localhost without a proxy, for example with kubectl port-forward. " +
 		"To admit other callers, set Authorize in dashboard.Options to a function that authenticates them")
@@ -39,30 +36,21 @@ func LocalOnly(r *http.Request) error {
 
 // authorize returns an error if r may not see the dashboard. The error can be shown to the caller.
 //
-// LocalOnly cannot be the default. A remote caller sends a request to a proxy on this machine. The
-// proxy repeats it from 127.0.0.1, with a local Host and without a forwarding header. The caller
-// would then read every key. Only the program can know that there is no such proxy.
+// LocalOnly cannot be the default, even in development mode. A remote caller sends a request to a
+// proxy on this machine. The proxy repeats it from 127.0.0.1, with a local Host and without a
+// forwarding header. The caller would then read every key. Only the program can know that there is
+// no such proxy.
 func (d *Dashboard) authorize(r *http.Request) error {
-	allow := d.options.Authorize
-	if allow == nil && d.inDevelopment() {
-		allow = LocalOnly
-	}
-	if allow == nil {
+	if d.options.Authorize == nil {
 		return errNoAuthorize
 	}
-	switch err := allow(r); {
+	switch err := d.options.Authorize(r); {
 	case err == nil:
 		return nil
 	case errors.Is(err, errNotLocal):
 		return errNotLocal // without any text that the program has added
 	}
 	return errDenied
-}
-
-// inDevelopment reports whether the dashboard shows a member in development mode.
-func (d *Dashboard) inDevelopment() bool {
-	a := d.attached.Load()
-	return a != nil && bridge.AdminOf(a.node).Development()
 }
 
 // isLocal reports whether r appears to have been made on this machine, and for this machine.

@@ -1,7 +1,6 @@
 package dashboard
 
 import (
-	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -26,36 +25,39 @@ func respond(d *Dashboard, r *http.Request) *httptest.ResponseRecorder {
 	return response
 }
 
-// A request through nginx or HAProxy on the same machine can be identical to these.
-func TestAccess_NobodyByDefault(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		cluster := locktest.New(t, 1)
-		dashboards := map[string]*Dashboard{"not open": New(Options{}), "member": New(Options{}), "client": New(Options{})}
-		dashboards["member"].Attach(cluster.Node(1).Coordinator())
-		dashboards["client"].Attach(cluster.AddClient().Coordinator())
-		for name, d := range dashboards {
-			for _, path := range keyPaths {
-				response := respond(d, testutil.LocalRequest(path))
-				assert.Equal(t, http.StatusForbidden, response.Code, "%s %s", name, path)
-				assert.Regexp(t, "set Authorize.*dashboard.LocalOnly", response.Body.String())
-			}
-		}
-	})
+// requireServesNobody sends local requests. A request through nginx or HAProxy on the same machine
+// can be identical to them.
+func requireServesNobody(t *testing.T, d *Dashboard) {
+	t.Helper()
+	for _, path := range keyPaths {
+		response := respond(d, testutil.LocalRequest(path))
+		require.Equal(t, http.StatusForbidden, response.Code, path)
+		require.Regexp(t, "set Authorize.*dashboard.LocalOnly", response.Body.String())
+	}
 }
 
-func TestAccess_Development(t *testing.T) {
-	t.Setenv("TMPDIR", t.TempDir())
-	byDefault := New(Options{})
-	denying := New(Options{Authorize: func(*http.Request) error { return errors.New("denied") }})
-	c, err := member.Open(t.Context(), member.Config{Development: true, Observers: []coordinator.Observer{byDefault, denying}})
-	require.NoError(t, err)
-	defer c.Close()
-
-	local := testutil.LocalRequest("/json")
-	remote := httptest.NewRequest(http.MethodGet, "/json", nil)
-	assert.Equal(t, http.StatusOK, respond(byDefault, local).Code)
-	assert.Equal(t, http.StatusForbidden, respond(byDefault, remote).Code)
-	assert.Equal(t, http.StatusForbidden, respond(denying, local).Code)
+func TestAccess_NobodyByDefault(t *testing.T) {
+	t.Run("not open", func(t *testing.T) {
+		requireServesNobody(t, New(Options{}))
+	})
+	t.Run("member and client", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			cluster := locktest.New(t, 1)
+			for _, node := range []*locktest.Node{cluster.Node(1), cluster.AddClient()} {
+				d := New(Options{})
+				d.Attach(node.Coordinator())
+				requireServesNobody(t, d)
+			}
+		})
+	})
+	t.Run("development mode", func(t *testing.T) {
+		t.Setenv("TMPDIR", t.TempDir())
+		d := New(Options{})
+		c, err := member.Open(t.Context(), member.Config{Development: true, Observers: []coordinator.Observer{d}})
+		require.NoError(t, err)
+		defer c.Close()
+		requireServesNobody(t, d)
+	})
 }
 
 func TestAccess_HidesTextAroundLocalOnlyError(t *testing.T) {

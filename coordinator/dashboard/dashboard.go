@@ -23,8 +23,8 @@
 // two seconds. When the last update is over five seconds old, its time and age replace those lines.
 // That warning, and a summary of any outage, stay visible when the page is scrolled.
 //
-// The pages and their JSON show keys and request IDs, so outside development mode nobody gets
-// them until [Options.Authorize] is set.
+// The pages and their JSON show keys and request IDs, so nobody gets them until
+// [Options.Authorize] is set.
 //
 // # Endpoints
 //
@@ -75,10 +75,12 @@ type Options struct {
 	// an error, the response is 403 Forbidden and does not include the error's text, unless that
 	// comes from [LocalOnly].
 	//
-	// If Authorize is nil, every request is refused. The exception is a member in development
-	// mode, for which the default is LocalOnly once it is open.
+	// If Authorize is nil, every request is refused, also in development mode.
 	//
-	// If your own middleware authenticates the callers, set a function that returns nil.
+	// HTTP Basic authentication needs a middleware in front of the dashboard. A browser asks for a
+	// password only after a challenge, which is a 401 response with a WWW-Authenticate header, and
+	// Authorize cannot send one. If your own middleware authenticates the callers, set Authorize to
+	// a function that returns nil.
 	Authorize func(*http.Request) error
 	// ShowMetadata displays the metadata of leases and waiters, which is hidden by
 	// default because it may be sensitive.

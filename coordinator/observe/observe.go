@@ -13,9 +13,9 @@
 // # Access
 //
 // The dashboard shows keys, request IDs and the names of their holders, so by default it serves
-// nobody, except localhost in development mode. To admit callers, set Authorize in
-// [Options.Dashboard], for example to [dashboard.LocalOnly]. It does not apply to the probes and
-// metrics. Those contain no keys, unless NormalizeKey in [Options.Logs] labels the elections.
+// nobody. To admit callers, set Authorize in [Options.Dashboard], for example to
+// [dashboard.LocalOnly]. It does not apply to the probes and metrics. Those contain no keys, unless
+// NormalizeKey in [Options.Logs] labels the elections.
 package observe
 
 import (
@@ -41,7 +41,7 @@ import (
 // Options configures [Install]. The zero value is ready to use.
 type Options struct {
 	// Dashboard configures the dashboard. Unless its Authorize is set, the dashboard serves
-	// nobody outside development mode; see [dashboard.Options].
+	// nobody; see [dashboard.Options].
 	Dashboard dashboard.Options
 
 	// Logs configures the log of lock events.

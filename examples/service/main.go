@@ -9,7 +9,7 @@
 //	DASHBOARD_LOCAL   "true" shows the dashboard to localhost; only if no proxy runs beside the process
 //	DASHBOARD_PUBLIC  "true" shows it to all who reach HTTP_ADDR, unless DASHBOARD_LOCAL is "true"
 //
-// Without the last two, the dashboard serves nobody, except localhost in development mode.
+// Without the last two, the dashboard serves nobody.
 //
 // The PALISADE_ variables make it a member or a client; see member.OpenOrConnect.
 package main

@@ -177,7 +177,7 @@ func TestService(t *testing.T) {
 func TestService_SQLite(t *testing.T) {
 	t.Chdir(t.TempDir())
 	p := newProcess(t, transport.TLS{})
-	p.env = append(p.env, "PALISADE_CLUSTER=", "PALISADE_DEVELOPMENT=true")
+	p.env = append(p.env, "PALISADE_CLUSTER=", "PALISADE_DEVELOPMENT=true", "DASHBOARD_LOCAL=true")
 	s, err := openStore("", true)
 	require.NoError(t, err)
 	defer s.db.Close()
