@@ -86,6 +86,7 @@ type billingTest struct {
 	db      *sql.DB
 	guard   *sqlfence.Guard[*sql.Tx]
 	logs    testutil.Buffer
+	berlin  *time.Location
 	start   time.Time
 	next    func(time.Time) time.Time
 }
@@ -105,10 +106,13 @@ func runBillingTest(t *testing.T, now string, test func(*billingTest)) {
 	berlin, err := time.LoadLocation("Europe/Berlin")
 	require.NoError(t, err)
 	start := time.Date(2030, time.January, 1, 0, 0, 0, 0, berlin)
-	monthly := func(t time.Time) time.Time { return time.Date(t.Year(), t.Month()+1, 1, 0, 0, 0, 0, berlin) }
+	monthly := func(t time.Time) time.Time {
+		t = t.In(berlin) // t is in the zone of start, where the month may not have begun yet
+		return time.Date(t.Year(), t.Month()+1, 1, 0, 0, 0, 0, berlin)
+	}
 
 	synctest.Test(t, func(t *testing.T) {
-		b := &billingTest{T: t, dir: t.TempDir(), start: start, next: monthly}
+		b := &billingTest{T: t, dir: t.TempDir(), berlin: berlin, start: start, next: monthly}
 		testutil.SetDefaultLogger(t, slog.New(slog.NewTextHandler(&b.logs, nil)))
 		b.db, err = openDB(b.dir)
 		require.NoError(t, err)
@@ -132,7 +136,7 @@ func runBillingTest(t *testing.T, now string, test func(*billingTest)) {
 
 // at parses a time in Berlin.
 func (b *billingTest) at(text string) time.Time {
-	parsed, err := time.ParseInLocation(timeLayout, text, b.start.Location())
+	parsed, err := time.ParseInLocation(timeLayout, text, b.berlin)
 	require.NoError(b, err)
 	return parsed
 }
@@ -166,7 +170,7 @@ func (b *billingTest) startProcess(s steps) (stop func()) {
 	ctx, cancel := context.WithCancel(b.Context())
 	bill := func(_ context.Context, from, to time.Time) (func(context.Context, *sql.Tx) error, error) {
 		save := func(ctx context.Context, tx *sql.Tx) error {
-			if _, err := tx.ExecContext(ctx, `INSERT INTO bills VALUES (?)`, describePeriod(from, to)); err != nil {
+			if _, err := tx.ExecContext(ctx, `INSERT INTO bills VALUES (?)`, b.describePeriod(from, to)); err != nil {
 				return err
 			}
 			return s.saved.run(node)
@@ -180,9 +184,10 @@ func (b *billingTest) startProcess(s steps) (stop func()) {
 	}
 }
 
-func describePeriod(from, to time.Time) string {
+// describePeriod formats a period in Berlin's time.
+func (b *billingTest) describePeriod(from, to time.Time) string {
 	const layout = "Jan 2 15:04"
-	return from.Format(layout) + " to " + to.Format(layout)
+	return from.In(b.berlin).Format(layout) + " to " + to.In(b.berlin).Format(layout)
 }
 
 // skipTo stops the members until the given time, because weeks of heartbeats would take too long.
@@ -214,7 +219,7 @@ func TestRunJob_TwelveMonths(t *testing.T) {
 			b.skipTo(to.Add(-10 * time.Second))
 			stop := b.startProcess(steps{})
 			b.requireBills(time.Until(to.Add(-time.Second)), bills...)
-			bills = append(bills, describePeriod(from, to))
+			bills = append(bills, b.describePeriod(from, to))
 			b.requireBills(time.Minute, bills...)
 			stop()
 		}
@@ -237,6 +242,20 @@ func TestRunJob_DaylightSavingTime(t *testing.T) {
 			b.startProcess(steps{})
 			b.requireBills(30*time.Second, test.want[0])
 			b.requireBills(time.Minute, test.want...)
+		})
+	}
+}
+
+// At the offset of Berlin's winter, April begins on March 31. In UTC, every month begins a day early.
+func TestRunJob_StartInAnotherZone(t *testing.T) {
+	for name, zone := range map[string]*time.Location{"fixed offset": time.FixedZone("", 60*60), "UTC": time.UTC} {
+		t.Run(name, func(t *testing.T) {
+			runBillingTest(t, "2030-06-01 00:00", func(b *billingTest) {
+				b.start = b.start.In(zone)
+				b.startProcess(steps{})
+				b.requireBills(10*time.Second, january, "Feb 1 00:00 to Mar 1 00:00", "Mar 1 00:00 to Apr 1 00:00",
+					"Apr 1 00:00 to May 1 00:00", "May 1 00:00 to Jun 1 00:00")
+			})
 		})
 	}
 }
