@@ -19,11 +19,14 @@ import (
 // windowSizes are those of a phone and a desktop. Headless Chromium has no narrower window.
 var windowSizes = []string{"500,1200", "1280,1200"}
 
-// visibleCharsScript defines visibleChars, which returns the characters of an element that are not
-// clipped or covered, with their positions.
+// visibleCharsScript defines charsInView, which returns the characters of an element that are not
+// clipped or covered, with their positions. visibleChars scrolls to the element first.
 const visibleCharsScript = `
 	function visibleChars(element) {
 		element.scrollIntoView({ block: "center" });
+		return charsInView(element);
+	}
+	function charsInView(element) {
 		const texts = document.createTreeWalker(element, NodeFilter.SHOW_TEXT);
 		const visible = [];
 		for (let text; text = texts.nextNode();) {
@@ -103,18 +106,38 @@ func TestBrowser_UpdatesSectionWithFocus(t *testing.T) {
 	}
 }
 
-func TestBrowser_KeepsOutageVisible(t *testing.T) {
+func TestBrowser_KeepsBannerVisible(t *testing.T) {
 	testutil.Integration(t)
 	s := newSite(t, 3, Options{}, realTime)
 	s.fill(maxHits)
+	s.hold(1, nil, "k")
+	s.enqueue(1, 20, "k")
 	s.awaitState(1, "The cluster is healthy")
-	address, _ := serveWithScript(t, s.dashboard, "", `
+	const script = `
 		scrollTo(0, 300);
-		setTimeout(() => report((scrollY > 0) + " " + document.elementFromPoint(innerWidth / 2, 10).closest("p")?.innerText), 3000);`,
-		s.stopTwoMembersAtFirstUpdate)
-	for _, path := range []string{"", "find?q=order"} {
-		text := reportedText(t, address+path, 5*time.Second, "--window-size=1000,500")
-		assert.Contains(t, text, "true The cluster is unavailable", path)
+		setTimeout(() => {
+			const top = document.elementFromPoint(innerWidth / 2, 10);
+			report((scrollY > 0) + " " + top.closest("p")?.innerText);
+		}, 3000);`
+
+	for _, tt := range []struct {
+		stop int
+		want string
+	}{
+		{stop: 3, want: "The cluster is degraded"},
+		{stop: 2, want: "The cluster is unavailable"},
+	} {
+		address, _ := serveWithScript(t, s.dashboard, "", script, func(load int64) bool {
+			if load == 2 { // the first update of the first page
+				s.Node(tt.stop).Kill()
+				s.awaitState(1, tt.want)
+			}
+			return true
+		})
+		for _, path := range []string{"find?q=order", "key?key=k", ""} {
+			text := reportedText(t, address+path, 5*time.Second, "--window-size=1000,500")
+			assert.Contains(t, text, "true "+tt.want, path)
+		}
 	}
 }
 
@@ -127,11 +150,17 @@ func TestBrowser_CountsMatchesByHolder(t *testing.T) {
 		s.hold(node, nil, fmt.Sprint("orders/partition/", p))
 	}
 	s.hold(1, []coordinator.AcquireOption{coordinator.WithShared()}, "orders/roster")
+	s.hold(1, nil, "backorders/partition/0")
 	require.NoError(t, s.WaitEqualDumps(testContext(t)))
 	address, _ := serveWithScript(t, s.dashboard, "", reportTextAt(0), nil)
-	text := reportedText(t, address+"find?q=ORDERS/partition/", time.Second)
-	require.Regexp(t, `(?s)150 keys match\s+Holder\s+Keys\s+vm#1\s+100\s+vm#2\s+50\s.*orders/partition/0`, text)
-	require.NotContains(t, text, "incomplete")
+	for path, want := range map[string]string{
+		"find?prefix=orders/partition/": `150 keys match\s+Holder\s+Keys\s+vm#1\s+100\s+vm#2\s+50\s`,
+		"find?q=ORDERS/partition/":      `151 keys match\s+Holder\s+Keys\s+vm#1\s+101\s+vm#2\s+50\s`,
+	} {
+		text := reportedText(t, address+path, time.Second)
+		require.Regexp(t, `(?s)`+want+`.*orders/partition/0`, text)
+		require.NotContains(t, text, "incomplete")
+	}
 }
 
 func TestBrowser_SkipLink(t *testing.T) {

@@ -59,15 +59,26 @@ func browse(t *testing.T, flags ...string) (stdout, console string) {
 // reportScript defines report, with which an injected script passes a text to reportedText.
 const reportScript = `const report = (text) => { document.body.dataset.report = text; };`
 
+// clockScript runs before live.js. Virtual time begins only once the page has arrived, so the
+// page's age would include the real time that its request took. The script replaces that time with
+// the query parameter load_ms, which is 0 by default.
+const clockScript = `{
+	const loadMs = Number(new URLSearchParams(location.search).get("load_ms"));
+	const realNow = performance.now.bind(performance);
+	const origin = realNow() - loadMs;
+	performance.now = () => realNow() - origin;
+}`
+
 // serveWithScript serves a dashboard and injects script into its pages. It adds policy to the
 // Content-Security-Policy. Each request for a page goes to onLoad first, with its number from 1,
 // and reaches the dashboard only if onLoad returns true.
 func serveWithScript(t *testing.T, d *Dashboard, policy, script string, onLoad func(load int64) bool) (address string, loads *atomic.Int64) {
 	loads = new(atomic.Int64)
+	scripts := map[string]string{"/clock.js": clockScript, "/first.js": reportScript + script}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/first.js" {
+		if source, ok := scripts[r.URL.Path]; ok {
 			w.Header().Set("Content-Type", "text/javascript")
-			_, _ = io.WriteString(w, reportScript+script)
+			_, _ = io.WriteString(w, source)
 			return
 		}
 		isPage := assets[r.URL.Path] == ""
@@ -84,6 +95,7 @@ func serveWithScript(t *testing.T, d *Dashboard, policy, script string, onLoad f
 		w.WriteHeader(resp.Code)
 		body := resp.Body.String()
 		if script != "" {
+			body = strings.Replace(body, "<script", `<script src="clock.js" defer></script><script`, 1)
 			body = strings.Replace(body, "</head>", `<script src="first.js" defer></script></head>`, 1)
 		}
 		_, _ = io.WriteString(w, body)
@@ -138,9 +150,9 @@ func reportedText(t *testing.T, address string, duration time.Duration, flags ..
 	return html.UnescapeString(reports[0])
 }
 
-// reportTextAt returns a script that reports the page's visible text at a time after its load.
+// reportTextAt returns a script that reports the page's visible text at a time on the page's clock.
 func reportTextAt(at time.Duration) string {
-	return fmt.Sprintf(`setTimeout(() => report(document.body.innerText), %d);`, at.Milliseconds())
+	return fmt.Sprintf(`setTimeout(() => report(document.body.innerText), %d - performance.now());`, at.Milliseconds())
 }
 
 // pagesOfKey are the overview, and the two other pages that show the key "k".
@@ -185,6 +197,43 @@ func TestBrowser_SaysWhenDataIsOld(t *testing.T) {
 	text = reportedText(t, address, 11*time.Second)
 	require.Contains(t, text, "can take locks")
 	require.NotContains(t, text, "out of date")
+}
+
+// delayResponses returns a script that imitates a slow proxy, because virtual time does not pass
+// during a request.
+func delayResponses(delay time.Duration) string {
+	return fmt.Sprintf(`
+		const realFetch = fetch;
+		window.fetch = async (...request) => {
+			const response = await realFetch(...request);
+			await new Promise((resume) => setTimeout(resume, %d));
+			return response;
+		};`, delay.Milliseconds())
+}
+
+func TestBrowser_CountsAgeFromRequest(t *testing.T) {
+	testutil.Integration(t)
+	s := newSite(t, 1, Options{}, realTime)
+	s.awaitState(1, "can take locks")
+
+	// The first update is requested after 2 to 2.5 s, and arrives before 10 s.
+	address, _ := serveWithScript(t, s.dashboard, "", delayResponses(7100*time.Millisecond)+reportTextAt(10900*time.Millisecond), nil)
+	text := reportedText(t, address, 11*time.Second)
+	require.Contains(t, text, "Its data is 8 s old")
+	require.Contains(t, text, "The last update took 7 s")
+	require.NotContains(t, text, "can take locks")
+
+	// The request for the page itself counts too.
+	address, _ = serveWithScript(t, s.dashboard, "", `report(document.body.innerText);`, nil)
+	require.Contains(t, reportedText(t, address+"?load_ms=7000", time.Second), "This page is out of date")
+
+	// During an outage, a key's page takes readTimeout to build. Its health lines must stay.
+	address, _ = serveWithScript(t, s.dashboard, "", delayResponses(readTimeout)+`
+		report("current");
+		setInterval(() => {
+			if (document.getElementById("health").hidden) report("out of date");
+		}, 100);`, nil)
+	require.Equal(t, "current", reportedText(t, address, 15*time.Second))
 }
 
 // stopTwoMembersAtFirstUpdate is an onLoad for serveWithScript.

@@ -20,8 +20,9 @@
 // The top of every page shows the errors of [coordinator.Coordinator.Available] and
 // [coordinator.Coordinator.Live]. A member adds what keeps its replicas from voting, and the
 // diagnosis of palisadectl status, from its own view of the cluster. Pages update every
-// two seconds. When the last update is over five seconds old, its time and age replace those lines.
-// That warning, and a summary of any outage, stay visible when the page is scrolled.
+// two seconds. When the data was requested over five seconds ago, its time and age replace those
+// lines. That warning, and a banner for every state but healthy, stay in view when the page is
+// scrolled.
 //
 // The pages and their JSON show keys and request IDs, so nobody gets them until
 // [Options.Authorize] is set.

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -107,6 +108,40 @@ func TestHealth_ShowsEachSource(t *testing.T) {
 		require.Contains(t, section(renderPage(t, "main", v), "state"), want)
 	}
 }
+
+func TestHealth_Banner(t *testing.T) {
+	for _, tt := range []struct {
+		cluster        admin.Health // empty if the process does not know it
+		processProblem bool
+		want           string
+	}{
+		{cluster: admin.Healthy},
+		{cluster: ""},
+		{cluster: admin.AtRisk, want: "warning: The cluster is at risk."},
+		{cluster: admin.Degraded, want: "warning: The cluster is degraded."},
+		{cluster: admin.Unavailable, want: "problem: The cluster is unavailable."},
+		{cluster: admin.Unsafe, want: "problem: The cluster is unsafe."},
+		{cluster: "", processProblem: true, want: "problem: This process has a problem."},
+		{cluster: admin.Degraded, processProblem: true, want: "problem: This process has a problem."},
+		{cluster: admin.Unavailable, processProblem: true, want: "problem: The cluster is unavailable."},
+	} {
+		var v overview
+		if tt.cluster != "" {
+			v.Diagnosis = &diagnosisView{Health: tt.cluster}
+		}
+		if tt.processProblem {
+			v.Node.Problems = []string{"problem"}
+		}
+		var got string
+		if match := bannerPattern.FindStringSubmatch(renderPage(t, "banners", v)); match != nil {
+			got = match[1] + ": " + match[2]
+		}
+		assert.Equal(t, tt.want, got, "%+v", tt)
+	}
+}
+
+// bannerPattern matches the class and the text of the banner that summarizes the health lines.
+var bannerPattern = regexp.MustCompile(`<p class="(\w+)"><strong>([^<]+)`)
 
 func TestHealth_SpareHasNoProblem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

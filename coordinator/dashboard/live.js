@@ -5,28 +5,35 @@
 const intervalMs = 2000;
 const timeoutMs = 10000;
 const staleAfterMs = 5000; // must agree with render.go
+const maxRequestGapMs = staleAfterMs / 2; // from one request to the next, unless it takes longer
 const ageCheckMs = 250;
 
 const statusText = document.getElementById("live");
 const pause = document.getElementById("pause");
 const health = document.getElementById("health");
-const outage = document.getElementById("outage");
+const banner = document.getElementById("banner");
 const outdated = document.getElementById("outdated");
 const outdatedAge = document.getElementById("outdated-age");
 
 let paused = false;
-let failure = ""; // why the last update failed, if it did
-let lastUpdate = stamp(statusText.textContent);
+let trouble = ""; // says so if the last update failed or was slow
 
-// Records an update. asOf is the time of its data, as the server has written it.
-function stamp(asOf) {
-  return { asOf, wall: Date.now(), monotonic: performance.now() };
+// The page's data. asOf is its time, as the server has written it. Its age counts from the
+// request, because a proxy can hold a response back after the server has built it. The first
+// request was sent when the monotonic clock was 0.
+let lastUpdate = {
+  asOf: statusText.textContent,
+  requested: { wall: Date.now() - performance.now(), monotonic: 0 },
+};
+
+function now() {
+  return { wall: Date.now(), monotonic: performance.now() };
 }
 
-// Returns the time since the last update. It needs both clocks: the wall clock can be
+// Returns the time since a result of now. It needs both clocks: the wall clock can be
 // set back, and the monotonic clock can stop while the computer sleeps.
-function ageMs() {
-  return Math.max(Date.now() - lastUpdate.wall, performance.now() - lastUpdate.monotonic);
+function msSince(then) {
+  return Math.max(Date.now() - then.wall, performance.now() - then.monotonic);
 }
 
 function formatAge(ms) {
@@ -42,13 +49,13 @@ function formatAge(ms) {
 // Replaces the health lines with the time and age of the data if that is old. This
 // runs on its own timer, because a request to a frozen process neither succeeds nor fails.
 function showAge() {
-  const age = ageMs();
+  const age = msSince(lastUpdate.requested);
   const stale = age > staleAfterMs;
   health.hidden = stale;
-  outage.hidden = stale;
+  banner.hidden = stale;
   outdated.hidden = !stale;
   if (stale) {
-    const cause = paused ? "Updates are paused." : failure;
+    const cause = paused ? "Updates are paused." : trouble;
     outdatedAge.textContent = `Its data is ${formatAge(age)} old, ${lastUpdate.asOf}. ${cause}`;
   }
 }
@@ -101,6 +108,22 @@ function saveFocus(section) {
   };
 }
 
+// Stops an update from shrinking the lists of queues and locks, or the sections below them would
+// jump whenever a row comes and goes. The height of open help is not kept, because it would remain
+// as a blank area once the user closes the help.
+function keepHeight(section) {
+  if (section.matches("#queues, #leases") && !section.querySelector("details[open]")) {
+    section.style.minHeight = section.offsetHeight + "px";
+  }
+}
+
+// Undoes keepHeight. The same rows need another height in a window of another size.
+function forgetHeights() {
+  for (const section of document.querySelectorAll("[data-live]")) {
+    section.style.minHeight = "";
+  }
+}
+
 // Replaces the contents of a section. If the user has selected text in it, it is marked
 // with the time of its data instead.
 function updateSection(old, next) {
@@ -113,9 +136,7 @@ function updateSection(old, next) {
     }
     const lists = old.querySelectorAll(".scroll");
     const at = Array.from(lists, (list) => [list.scrollLeft, list.scrollTop]);
-    if (old.matches("#queues, #leases")) {
-      old.style.minHeight = old.offsetHeight + "px"; // keeps the sections below from jumping
-    }
+    keepHeight(old);
     const restoreFocus = saveFocus(old);
     old.innerHTML = next.innerHTML;
     restoreFocus();
@@ -126,7 +147,7 @@ function updateSection(old, next) {
   delete old.dataset.held;
 }
 
-async function refresh() {
+async function refresh(requested) {
   if (paused || document.hidden) {
     return;
   }
@@ -143,24 +164,31 @@ async function refresh() {
       return;
     }
     updateLines(health, fresh.getElementById("health"));
-    updateLines(outage, fresh.getElementById("outage"));
+    updateLines(banner, fresh.getElementById("banner"));
     for (const old of document.querySelectorAll("[data-live]")) {
       updateSection(old, fresh.getElementById(old.id));
     }
     const held = document.querySelector("[data-held]");
     statusText.textContent = held ? asOf + " (selection not updated)" : asOf;
-    lastUpdate = stamp(asOf);
-    failure = "";
+    lastUpdate = { asOf, requested };
+    const tookMs = msSince(requested);
+    trouble = tookMs > intervalMs ? `The last update took ${formatAge(tookMs)}.` : "";
   } catch (error) {
-    failure = "The last update failed: " + error.message;
+    trouble = "The last update failed: " + error.message;
   }
   showAge();
 }
 
+// A slow response shortens the pause that follows it. During an outage, the server takes two
+// seconds to build some pages. With a whole pause between two such requests, the data would get six
+// seconds old, and the warning about its age would keep hiding the lines that report the outage.
 async function poll() {
+  let requested = lastUpdate.requested;
   for (;;) {
-    await new Promise((next) => setTimeout(next, intervalMs));
-    await refresh();
+    const pauseMs = Math.min(intervalMs, maxRequestGapMs - msSince(requested));
+    await new Promise((next) => setTimeout(next, pauseMs));
+    requested = now();
+    await refresh(requested);
   }
 }
 
@@ -171,5 +199,7 @@ pause.addEventListener("click", () => {
   pause.textContent = paused ? "Resume" : "Pause";
 });
 document.addEventListener("visibilitychange", showAge); // a hidden tab's timers are delayed
+window.addEventListener("resize", forgetHeights);
 setInterval(showAge, ageCheckMs);
+showAge();
 poll();

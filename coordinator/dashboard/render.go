@@ -50,16 +50,28 @@ func (v overview) Labels(ids []coordinator.NodeID) string {
 	return strings.Join(texts, ", ")
 }
 
-// Outage summarizes the health lines if they report an outage or a problem of this process.
-// Otherwise it returns "".
-func (v overview) Outage() string {
-	switch {
-	case v.Diagnosis != nil && (v.Diagnosis.Health == admin.Unavailable || v.Diagnosis.Health == admin.Unsafe):
-		return fmt.Sprintf("The cluster is %v.", v.Diagnosis.Health)
-	case len(v.Node.Problems) > 0:
-		return "This process has a problem."
+// A banner summarizes the health lines. It stays in view when the page is scrolled.
+type banner struct {
+	Text  string
+	Class string // in style.css
+}
+
+// Banner returns the most serious state that the health lines report, or nil if all is well.
+func (v overview) Banner() *banner {
+	cluster := admin.Healthy // a process without a diagnosis knows of no fault
+	if v.Diagnosis != nil {
+		cluster = v.Diagnosis.Health
 	}
-	return ""
+	clusterText := fmt.Sprintf("The cluster is %v.", cluster)
+	switch {
+	case cluster == admin.Unavailable || cluster == admin.Unsafe:
+		return &banner{Text: clusterText, Class: "problem"}
+	case len(v.Node.Problems) > 0:
+		return &banner{Text: "This process has a problem.", Class: "problem"}
+	case cluster != admin.Healthy:
+		return &banner{Text: clusterText, Class: "warning"}
+	}
+	return nil
 }
 
 // Link returns the overview's URL with one parameter changed.
@@ -82,16 +94,6 @@ const staleAfter = 5 * time.Second
 
 // Stale reports whether the lists of keys need their age beside them.
 func (s scanInfo) Stale() bool { return s.Age > seconds(staleAfter) }
-
-// HasRequestIDs reports whether the table needs a request ID column.
-func (rows keyRows) HasRequestIDs() bool {
-	return slices.ContainsFunc(rows, func(k keyRow) bool { return k.Request != "" })
-}
-
-// HasMetadata reports whether the table needs a metadata column.
-func (rows keyRows) HasMetadata() bool {
-	return slices.ContainsFunc(rows, func(k keyRow) bool { return k.Meta != "" })
-}
 
 // render buffers its output so that a template error cannot produce a partial
 // page.
