@@ -26,22 +26,19 @@ type call struct {
 	Cents   int64  `json:"cents"`
 }
 
+func (c call) isRead() bool { return c.Cents == 0 }
+
 // validate refuses what the database would. An error there would make the partition load again.
 func (c call) validate() error {
 	switch {
 	case !validName.MatchString(c.Account):
 		return fmt.Errorf("account must match %v", validName)
-	case c.Cents != 0 && !validName.MatchString(c.ID):
+	case !c.isRead() && !validName.MatchString(c.ID):
 		return fmt.Errorf("id must match %v", validName)
 	case c.Cents < -maxCents || c.Cents > maxCents:
 		return fmt.Errorf("cents must be %d to %d", -maxCents, maxCents)
 	}
 	return nil
-}
-
-// idempotencyKey contains the account, because all accounts of a partition share its receipts.
-func (c call) idempotencyKey() token.IdempotencyKey {
-	return token.IdempotencyKey(c.Account + "/" + c.ID)
 }
 
 // An answer is the response to a call: the balance, or the text of an error.
@@ -50,6 +47,7 @@ type answer struct {
 	text   string
 }
 
+// failure returns the answer for the error of a call.
 func failure(err error) answer {
 	switch {
 	case errors.Is(err, errInsufficientFunds):
@@ -65,7 +63,7 @@ func failure(err error) answer {
 func (s *service) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("POST /calls", handle(s.do))
-	mux.Handle("POST /forwarded", handle(s.doLocal))
+	mux.Handle("POST /forwarded", handle(s.doForwarded))
 	return mux
 }
 

@@ -2,43 +2,23 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"database/sql"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/partition"
+	"github.com/palisade-go/palisade/examples/accounts/internal/dbtest"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
-
-// newDatabase returns an empty schema, and its connection string. It needs that of a PostgreSQL
-// superuser in PALISADE_POSTGRES, as keywords and values.
-func newDatabase(t *testing.T) (db *sql.DB, dsn string) {
-	dsn = os.Getenv("PALISADE_POSTGRES")
-	if dsn == "" {
-		t.Skip("PALISADE_POSTGRES is not set")
-	}
-	schema := "accounts_" + strings.ToLower(rand.Text())
-	dsn += " search_path=" + schema
-	db, err := sql.Open("pgx", dsn)
-	require.NoError(t, err)
-	db.SetMaxOpenConns(maxConnections)
-	_, err = db.Exec("CREATE SCHEMA " + schema)
-	require.NoError(t, err)
-	t.Cleanup(func() {
-		defer db.Close()
-		_, err := db.Exec("DROP SCHEMA " + schema + " CASCADE")
-		require.NoError(t, err)
-	})
-	return db, dsn
-}
 
 // startService starts a service in this process. stop ends its Run.
 func startService(t *testing.T, cluster *locktest.Cluster, db *sql.DB, count int) (s *service, stop func()) {
@@ -62,11 +42,21 @@ func startService(t *testing.T, cluster *locktest.Cluster, db *sql.DB, count int
 	return s, stop
 }
 
-func TestAPI(t *testing.T) {
-	db, _ := newDatabase(t)
+// startPair starts the owner of a single partition, and a service that only forwards to it. It
+// returns once the partition has loaded.
+func startPair(t *testing.T, db *sql.DB) (owner, other *service) {
 	cluster := locktest.New(t, 1)
-	owner, _ := startService(t, cluster, db, 1)
-	other := newService(cluster.AddClient().Coordinator(), owner.store)
+	owner, _ = startService(t, cluster, db, 1)
+	require.Equal(t, balanceOf(0), owner.do(t.Context(), call{Account: "nobody"}))
+	return owner, newService(cluster.AddClient().Coordinator(), owner.store)
+}
+
+// balanceOf returns the answer to a call that succeeds.
+func balanceOf(cents int64) answer { return answer{http.StatusOK, fmt.Sprint(cents)} }
+
+func TestAPI(t *testing.T) {
+	db, _ := dbtest.New(t)
+	owner, other := startPair(t, db)
 
 	var loaded *ledger
 	for i, test := range []struct {
@@ -82,6 +72,10 @@ func TestAPI(t *testing.T) {
 		{`{"account": "ada", "id": "3", "cents": -200}`, http.StatusOK, "50"},
 		{`{"account": "ada", "id": "3", "cents": -200}`, http.StatusOK, "50"},
 		{`{"account": "ada"}`, http.StatusOK, "50"},
+		// A refusal stands, although the account has enough by now.
+		{`{"account": "ada", "id": "5", "cents": 400}`, http.StatusOK, "450"},
+		{`{"account": "ada", "id": "2", "cents": -300}`, http.StatusConflict, "insufficient funds"},
+		{`{"account": "ada"}`, http.StatusOK, "450"},
 		{`{"account": "a\u0000"}`, http.StatusBadRequest, "account must match"},
 		{`{"account": "ada", "cents": 1}`, http.StatusBadRequest, "id must match"},
 		{`{"account": "ada", "id": "4", "cents": 9223372036854775807}`, http.StatusBadRequest, "cents must be"},
@@ -132,20 +126,42 @@ func TestForward_RepeatsOnlyWhatHasNotRun(t *testing.T) {
 	require.NotErrorIs(t, err, partition.ErrNotOwner)
 }
 
-func readBalances(ctx context.Context, db *sql.DB) (map[string]int64, error) {
-	rows, err := db.QueryContext(ctx, `SELECT name, cents FROM account`)
-	if err != nil {
-		return nil, err
-	}
-	defer rows.Close()
-	balances := map[string]int64{}
-	for rows.Next() {
-		var account string
-		var cents int64
-		if err := rows.Scan(&account, &cents); err != nil {
-			return nil, err
+func TestForward_FailureIsNot503(t *testing.T) {
+	db, _ := dbtest.New(t)
+	owner, other := startPair(t, db)
+	_, err := db.Exec(`ALTER TABLE receipt ADD CHECK (cents <> 13)`)
+	require.NoError(t, err)
+
+	failing := call{Account: "ada", ID: "1", Cents: 13}
+	require.Equal(t, http.StatusInternalServerError, owner.doForwarded(t.Context(), failing).status)
+	require.Equal(t, http.StatusServiceUnavailable, other.do(t.Context(), failing).status, "the client must learn to retry")
+}
+
+func TestDo_OverloadedAccount(t *testing.T) {
+	t.Parallel()
+	db, _ := dbtest.New(t)
+	owner, other := startPair(t, db)
+
+	// While this call has the account's turn, a local and a forwarded deposit wait for it.
+	err := owner.router.DoLocal(t.Context(), "ada", func(context.Context, *ledger) error {
+		start := time.Now()
+		answers := make(chan answer)
+		for i, s := range []*service{owner, other} {
+			go func() { answers <- s.do(t.Context(), call{Account: "ada", ID: fmt.Sprint(i), Cents: 1}) }()
 		}
-		balances[account] = cents
+		assert.Equal(t, http.StatusServiceUnavailable, (<-answers).status)
+		assert.Equal(t, http.StatusServiceUnavailable, (<-answers).status)
+		assert.Less(t, time.Since(start), routeTimeout-connectionTimeout-databaseTimeout,
+			"a call that started so late might not be answered")
+		return nil
+	})
+	require.NoError(t, err)
+	require.Equal(t, balanceOf(0), other.do(t.Context(), call{Account: "ada"}))
+}
+
+func TestRun_RefusesUnreachableAddress(t *testing.T) {
+	for _, address := range []string{":8000", "0.0.0.0:8000", "[::]:8000", "[::ffff:0.0.0.0]:8000", "127.0.0.1:0", "127.0.0.1:"} {
+		t.Setenv("API_ADDR", address)
+		require.ErrorContains(t, run(t.Context()), "API_ADDR: the other processes cannot reach", address)
 	}
-	return balances, rows.Err()
 }

@@ -3,6 +3,7 @@ module github.com/palisade-go/palisade/examples/accounts
 go 1.25.0
 
 require (
+	github.com/hashicorp/golang-lru/v2 v2.0.7
 	github.com/jackc/pgx/v5 v5.12.0
 	github.com/palisade-go/palisade v0.0.0
 	github.com/stretchr/testify v1.12.1

@@ -4,130 +4,136 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
-	"strconv"
-	"sync"
 
-	"github.com/palisade-go/palisade/coordinator"
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/palisade-go/palisade/coordinator/partition"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// schema takes a lock, because several processes may create the tables at once.
-const schema = `
-SELECT pg_advisory_xact_lock(hashtext('accounts schema'));
-CREATE TABLE IF NOT EXISTS account (
-	name      text PRIMARY KEY,
-	partition integer NOT NULL,
-	cents     bigint NOT NULL
-);
-CREATE INDEX IF NOT EXISTS account_partition ON account (partition);
-CREATE TABLE IF NOT EXISTS layout (partitions integer NOT NULL);
-INSERT INTO layout SELECT %d WHERE NOT EXISTS (SELECT FROM layout)`
+// maxCachedAccounts is the most accounts that one partition keeps in memory.
+const maxCachedAccounts = 10_000
 
 var errInsufficientFunds = errors.New("insufficient funds")
 
-// A store is the database that all processes share.
-type store struct {
-	db    *sql.DB
-	guard *sqlfence.Guard[*sql.Tx]
-	count int // of partitions
-}
-
-func openStore(ctx context.Context, db *sql.DB, count int) (*store, error) {
-	if err := sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL); err != nil {
-		return nil, err
-	}
-	if _, err := db.ExecContext(ctx, fmt.Sprintf(schema, count)); err != nil {
-		return nil, err
-	}
-	guard, err := sqlfence.New(db, sqlfence.PostgreSQL, sqlfence.Config{})
-	return &store{db: db, guard: guard, count: count}, err
-}
-
-// A ledger holds the accounts of one partition.
+// A ledger serves the accounts of one partition, under one lease. The router runs one call at a
+// time for each account, but calls for different accounts overlap.
 type ledger struct {
-	guard     *sqlfence.Guard[*sql.Tx]
-	lease     *coordinator.Lease
-	partition int
+	store *store
+	fence fence
 
-	mu    sync.Mutex // calls for different accounts overlap
-	cents map[string]int64
+	// balances has the accounts that were used most recently. It is safe for concurrent use.
+	//
+	// An account enters it only after its fence has been raised. Suppose that the owner kept the
+	// result of a plain SELECT. A late write of the previous owner could still change the row, and
+	// this owner's next write would overwrite that change.
+	balances *lru.Cache[string, int64]
 }
 
-// load raises the fence of partition p, and then reads its accounts. In the other order, an earlier
-// owner that was paused could write after the read.
-func (s *store) load(ctx context.Context, p int, lease *coordinator.Lease) (*ledger, error) {
-	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
+// load returns an empty ledger for a partition whose lease has the token tok. It reads no account.
+func (s *store) load(ctx context.Context, tok token.Token) (*ledger, error) {
+	// The timeout starts after the wait. Otherwise many loads at once could all time out.
+	if err := s.reserve(ctx); err != nil {
+		return nil, err
+	}
+	defer s.release()
+	ctx, cancel := context.WithTimeout(ctx, databaseTimeout)
 	defer cancel()
-	if err := s.guard.Accept(ctx, lease); err != nil {
-		return nil, err
-	}
-	var count int
-	if err := s.db.QueryRowContext(ctx, `SELECT partitions FROM layout`).Scan(&count); err != nil {
-		return nil, err
-	}
-	if count != s.count {
-		return nil, fmt.Errorf("the database has %d partitions, but this program has %d", count, s.count)
-	}
 
-	rows, err := s.db.QueryContext(ctx, `SELECT name, cents FROM account WHERE partition = $1`, p)
+	generation, err := s.generation(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer rows.Close()
-	l := &ledger{guard: s.guard, lease: lease, partition: p, cents: map[string]int64{}}
-	for rows.Next() {
-		var account string
-		var cents int64
-		if err := rows.Scan(&account, &cents); err != nil {
-			return nil, err
-		}
-		l.cents[account] = cents
+	balances, err := lru.New[string, int64](maxCachedAccounts)
+	if err != nil {
+		return nil, err
 	}
-	return l, rows.Err()
-}
-
-func (l *ledger) balance(account string) int64 {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.cents[account]
+	return &ledger{store: s, fence: fence{generation, tok}, balances: balances}, nil
 }
 
 // apply runs c, and returns the account's balance after it. If c has already run, it returns the
-// result of that run.
+// result of that run. Any error that is not marked as unchanged makes the partition load again.
 func (l *ledger) apply(ctx context.Context, c call) (int64, error) {
-	next := l.balance(c.Account) + c.Cents
-	if c.Cents == 0 {
-		return next, nil
+	balance, cached := l.balances.Get(c.Account)
+	if cached && c.isRead() {
+		return balance, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+
+	// If the database is overloaded, refuse the call before it sends anything. A write that timed
+	// out would make the partition load again, and add to the overload.
+	waiting, stopWaiting := context.WithTimeout(ctx, connectionTimeout)
+	defer stopWaiting()
+	if err := l.store.reserve(waiting); err != nil {
+		return 0, partition.Unchanged(err)
+	}
+	defer l.store.release()
+	ctx, cancel := context.WithTimeout(ctx, databaseTimeout)
 	defer cancel()
 
-	once := token.WithIdempotencyKey(l.lease, c.idempotencyKey())
-	once = token.WithFingerprint(once, fmt.Append(nil, c.Cents))
-	receipt, err := l.guard.DoConcurrentWithReceipt(ctx, once, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
-		// The guard calls this function only if it has no receipt. With an earlier check, the retry
-		// of a withdrawal that has emptied the account would be refused.
-		if next < 0 {
-			return nil, errInsufficientFunds
+	if !cached {
+		var err error
+		balance, err = l.fetch(ctx, c)
+		if err != nil {
+			return 0, err
 		}
-		_, err := tx.ExecContext(ctx, `INSERT INTO account VALUES ($1, $2, $3) ON CONFLICT (name) DO UPDATE SET cents = $3`,
-			c.Account, l.partition, next)
-		return fmt.Append(nil, next), err
-	})
+	}
+	if c.isRead() {
+		return balance, nil
+	}
+	return l.write(ctx, c, balance)
+}
+
+// fetch raises the fence of c's account, and returns its balance. Even a read must raise the fence.
+// Otherwise a late write of the previous owner could change the balance that is kept in memory.
+func (l *ledger) fetch(ctx context.Context, c call) (int64, error) {
+	raise := l.store.raiseOrCreate
+	if c.isRead() {
+		raise = l.store.raise
+	}
+	balance, err := raise(ctx, l.fence, c.Account)
 	switch {
-	case errors.Is(err, errInsufficientFunds), errors.Is(err, token.ErrIdempotencyKeyReused):
-		return 0, partition.Unchanged(err)
+	case errors.Is(err, sql.ErrNoRows):
+		return 0, nil // the account has no row, and so no fence that would allow keeping this value
+	case errors.Is(err, token.ErrStale):
+		return 0, err // the next load gets a new token, and the current generation
 	case err != nil:
-		return 0, err // the write may have committed, so the partition loads again
-	case receipt.Replayed:
-		return strconv.ParseInt(string(receipt.Value), 10, 64)
+		return 0, partition.Unchanged(err) // a raise changes no balance, even if it commits later
+	}
+	l.balances.Add(c.Account, balance)
+	return balance, nil
+}
+
+// write runs a deposit or withdrawal on an account that has the given balance.
+func (l *ledger) write(ctx context.Context, c call, balance int64) (int64, error) {
+	// A refusal gets a receipt too. Suppose that an attempt waits in a paused process, and that its
+	// retry is refused. Without a receipt, that attempt could still succeed after the next deposit.
+	next := balance + c.Cents
+	outcome := sql.NullInt64{Int64: next, Valid: next >= 0}
+
+	r, err := l.store.write(ctx, l.fence, c, outcome)
+	if err != nil {
+		// The write may still commit, at any later time. So the partition must load again, with a
+		// new token. The account's next call then raises the fence, which shuts the write out.
+		//
+		// It is not enough to drop the account from memory. The next call would raise the fence to
+		// the same token, and the late write would pass and overwrite that call's balance.
+		return 0, err
 	}
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.cents[c.Account] = next
-	return next, nil
+	switch {
+	case r.replayed:
+		// The receipt can be this call's own: if a connection breaks after the commit, the driver
+		// may send the statement again. The balance in memory would then lack this call.
+		l.balances.Remove(c.Account)
+	case r.balance.Valid:
+		l.balances.Add(c.Account, next)
+	}
+
+	switch {
+	case r.cents != c.Cents:
+		return 0, partition.Unchanged(token.ErrIdempotencyKeyReused)
+	case !r.balance.Valid:
+		return 0, partition.Unchanged(errInsufficientFunds)
+	}
+	return r.balance.Int64, nil
 }

@@ -35,12 +35,20 @@ const (
 	partitionCount = 64
 	maxConnections = 20
 
-	readTimeout = 5 * time.Second // to receive a request
-	// routeTimeout limits the wait for an owner. It exceeds the TTL, to outlast an owner's crash.
+	// readTimeout limits the time to receive a request.
+	readTimeout = 5 * time.Second
+	// routeTimeout limits the wait for an owner, and for its answer. It exceeds the TTL, to outlast
+	// an owner's crash.
 	routeTimeout = 20 * time.Second
-	writeTimeout = 5 * time.Second
-	loadTimeout  = time.Minute
-	drainTimeout = readTimeout + routeTimeout + writeTimeout
+
+	// At its owner, a call waits for its account's turn, then for a connection, and then for the
+	// database. The sum of these limits must be well below routeTimeout; see runIfOwner.
+	turnTimeout       = 2 * time.Second
+	connectionTimeout = time.Second
+	databaseTimeout   = 5 * time.Second
+
+	// drainTimeout is the longest time that a request can take.
+	drainTimeout = readTimeout + routeTimeout + connectionTimeout + databaseTimeout
 	// departureTime is how long the other processes may still forward to one that has left.
 	departureTime = time.Second
 )
@@ -55,6 +63,13 @@ func main() {
 }
 
 func run(ctx context.Context) error {
+	address := cmp.Or(os.Getenv("API_ADDR"), "localhost:8000")
+	listener, err := listen(address)
+	if err != nil {
+		return fmt.Errorf("API_ADDR: %w", err)
+	}
+	defer listener.Close()
+
 	url := os.Getenv("DATABASE_URL")
 	if url == "" {
 		return errors.New("DATABASE_URL is not set; want a value such as postgres://user:password@host/database")
@@ -64,19 +79,10 @@ func run(ctx context.Context) error {
 		return fmt.Errorf("DATABASE_URL: %w", err)
 	}
 	defer db.Close()
-	db.SetMaxOpenConns(maxConnections)
-	db.SetMaxIdleConns(maxConnections)
 	s, err := openStore(ctx, db, partitionCount)
 	if err != nil {
 		return err
 	}
-
-	address := cmp.Or(os.Getenv("API_ADDR"), "localhost:8000")
-	listener, err := net.Listen("tcp", address)
-	if err != nil {
-		return fmt.Errorf("API_ADDR: %w", err)
-	}
-	defer listener.Close()
 
 	c, err := member.OpenOrConnect(ctx)
 	if err != nil {
@@ -86,6 +92,19 @@ func run(ctx context.Context) error {
 	return c.Run(ctx, func(ctx context.Context, c *coordinator.Coordinator) error {
 		return newService(c, s).serve(ctx, listener, address)
 	})
+}
+
+// listen listens on the address that this process publishes. It refuses a wildcard, because another
+// process that dialed it would reach its own machine.
+func listen(address string) (net.Listener, error) {
+	resolved, err := net.ResolveTCPAddr("tcp", address)
+	if err != nil {
+		return nil, err
+	}
+	if resolved.IP == nil || resolved.IP.IsUnspecified() || resolved.Port == 0 {
+		return nil, fmt.Errorf("the other processes cannot reach %q; want this machine's host and a port, such as 10.0.0.1:8000", address)
+	}
+	return net.Listen("tcp", address)
 }
 
 // serve owns partitions and answers requests until ctx is done. It then stops in an order that

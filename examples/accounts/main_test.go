@@ -13,6 +13,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -22,6 +23,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/examples/accounts/internal/dbtest"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
@@ -61,6 +63,8 @@ type deployment struct {
 	db        *sql.DB
 	processes []*process
 	client    http.Client
+	// accounts is the number of accounts that the callers use, from account 0.
+	accounts int
 
 	deposited   [accountCount]atomic.Int64
 	calls       atomic.Int64
@@ -70,8 +74,8 @@ type deployment struct {
 }
 
 func deploy(t *testing.T) *deployment {
-	db, dsn := newDatabase(t)
-	d := &deployment{T: t, db: db, client: http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: callers}}}
+	db, dsn := dbtest.New(t)
+	d := &deployment{T: t, db: db, accounts: accountCount, client: http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: callers}}}
 	certDir := t.TempDir()
 	_, err := certs.Ensure(certDir, certs.Request{Cluster: "accounts", Member: true})
 	require.NoError(t, err)
@@ -127,6 +131,11 @@ func (d *deployment) post(ctx context.Context, p *process, path string, c call) 
 	return answer{response.StatusCode, strings.TrimSpace(string(text))}
 }
 
+// serves reports whether p runs the calls for an account.
+func (d *deployment) serves(p *process, account string) bool {
+	return d.post(d.Context(), p, "/forwarded", call{Account: account}).status == http.StatusOK
+}
+
 // awaitEvenShares waits until every process serves its share.
 func (d *deployment) awaitEvenShares() {
 	samples := map[int]string{} // an account of each partition
@@ -140,7 +149,7 @@ func (d *deployment) awaitEvenShares() {
 		for _, p := range d.processes {
 			served := 0
 			for _, account := range samples {
-				if d.post(d.Context(), p, "/forwarded", call{Account: account}).status == http.StatusOK {
+				if d.serves(p, account) {
 					served++
 				}
 			}
@@ -167,7 +176,7 @@ func (d *deployment) send(ctx context.Context, random *rand.Rand, c call) answer
 // deposit sends one deposit until it succeeds. One caller in 100 disconnects the first time.
 func (d *deployment) deposit(random *rand.Rand) {
 	const maxDisconnectDelay = 5 * time.Millisecond
-	account := random.IntN(accountCount)
+	account := random.IntN(d.accounts)
 	c := call{Account: fmt.Sprint(account), ID: fmt.Sprint(d.calls.Add(1)), Cents: 1 + random.Int64N(100)}
 	if random.IntN(100) == 0 {
 		ctx, cancel := context.WithTimeout(d.Context(), time.Duration(random.Int64N(int64(maxDisconnectDelay))))
@@ -206,20 +215,53 @@ func (d *deployment) underLoad(events func()) {
 	stop()
 	running.Wait()
 
-	stored, err := readBalances(d.Context(), d.db)
-	require.NoError(d, err)
-	for i := range accountCount {
+	for i := range d.accounts {
 		account := fmt.Sprint(i)
 		want := d.deposited[i].Load()
-		require.Equal(d, want, stored[account], account)
-		require.Equal(d, answer{http.StatusOK, fmt.Sprint(want)}, d.post(d.Context(), d.processes[0], "/calls", call{Account: account}))
+		var stored int64
+		require.NoError(d, d.db.QueryRow(`SELECT coalesce(sum(cents), 0) FROM account WHERE name = $1`, account).Scan(&stored))
+		require.Equal(d, want, stored, account)
+		require.Equal(d, balanceOf(want), d.post(d.Context(), d.processes[0], "/calls", call{Account: account}))
 	}
 	d.Logf("%d calls, %d failed requests, %d disconnects", d.calls.Load(), d.failures.Load(), d.disconnects.Load())
 }
 
-// fences returns the sum of all fences, which changes when any partition loads.
+// awaitCalls waits until the callers have begun as many further deposits as there are accounts.
+func (d *deployment) awaitCalls() {
+	target := d.calls.Load() + accountCount
+	testutil.Poll(d, "deposits", func() bool { return d.calls.Load() > target })
+}
+
+// ownerOf returns the process that serves an account, and another one.
+func (d *deployment) ownerOf(account string) (owner, other *process) {
+	var i int
+	testutil.Poll(d, "an owner", func() bool {
+		i = slices.IndexFunc(d.processes, func(p *process) bool { return d.serves(p, account) })
+		return i >= 0
+	})
+	return d.processes[i], d.processes[(i+1)%len(d.processes)]
+}
+
+// awaitSuccessor waits until p can read an account whose owner is frozen. That read raises the
+// account's fence, so it would block if the frozen owner had the row locked.
+func (d *deployment) awaitSuccessor(p *process, account string) {
+	const attemptTimeout = 100 * time.Millisecond // an attempt that reaches the frozen owner hangs
+	testutil.Poll(d, "a successor", func() bool {
+		ctx, cancel := context.WithTimeout(d.Context(), attemptTimeout)
+		defer cancel()
+		return d.post(ctx, p, "/calls", call{Account: account}).status == http.StatusOK
+	})
+}
+
+// fences returns the sum of all fences, which changes when any partition has loaded again. It first
+// reads every account, to raise its fence.
 func (d *deployment) fences() (sum string) {
-	require.NoError(d, d.db.QueryRow(`SELECT sum(token)::text FROM palisade_fence`).Scan(&sum))
+	_, err := d.db.Exec(`INSERT INTO account SELECT generate_series(0, $1::int - 1), 0, 0, 0 ON CONFLICT DO NOTHING`, accountCount)
+	require.NoError(d, err)
+	for i := range accountCount {
+		require.Equal(d, http.StatusOK, d.post(d.Context(), d.processes[0], "/calls", call{Account: fmt.Sprint(i)}).status)
+	}
+	require.NoError(d, d.db.QueryRow(`SELECT sum(last_fence)::text FROM account`).Scan(&sum))
 	return sum
 }
 
@@ -254,7 +296,7 @@ func TestService_KillAndPause(t *testing.T) {
 	d := deploy(t)
 	d.underLoad(func() {
 		for round := range testutil.ByTier(1, 1, 3) {
-			testutil.Poll(t, "load", func() bool { return d.calls.Load() > accountCount })
+			d.awaitCalls()
 			killed := d.processes[round]
 			d.signal(killed, syscall.SIGKILL)
 			killed.inService.Lock()
@@ -263,13 +305,55 @@ func TestService_KillAndPause(t *testing.T) {
 			d.awaitEvenShares()
 			killed.inService.Unlock()
 
-			paused := d.processes[(round+1)%len(d.processes)]
-			before := d.fences()
+			account := fmt.Sprint(round)
+			paused, other := d.ownerOf(account)
 			d.signal(paused, syscall.SIGSTOP)
-			testutil.Poll(t, "a new owner", func() bool { return d.fences() != before })
+			d.awaitSuccessor(other, account)
 			d.signal(paused, syscall.SIGCONT)
 			d.awaitEvenShares()
 		}
 	})
 	require.Positive(t, d.failures.Load(), "the faults have interrupted no call")
+}
+
+// All callers use one account, so its owner freezes in the middle of a write. They reach it through
+// the other processes.
+func TestService_HotAccountOutlastsFrozenOwner(t *testing.T) {
+	const account = "0"
+	d := deploy(t)
+	d.accounts = 1
+	owner, other := d.ownerOf(account)
+	owner.inService.Lock()
+	d.underLoad(func() {
+		d.awaitCalls()
+		d.signal(owner, syscall.SIGSTOP)
+		frozen := time.Now()
+		d.awaitSuccessor(other, account)
+		t.Logf("with a TTL of %v, a new call succeeded after %v", ttl, time.Since(frozen))
+
+		before := d.calls.Load()
+		testutil.Poll(t, "the callers", func() bool { return d.calls.Load() > before+callers })
+		t.Logf("the calls that had been forwarded to the frozen owner went on after %v", time.Since(frozen))
+
+		d.signal(owner, syscall.SIGCONT)
+		d.awaitEvenShares()
+	})
+}
+
+// This test ends all sessions of the server, so no other test may be using that.
+func TestService_DatabaseCrashes(t *testing.T) {
+	testutil.Nightly(t)
+	const crashes = 3
+	d := deploy(t)
+	d.underLoad(func() {
+		for range crashes {
+			d.awaitCalls()
+			// The session kills its own process. PostgreSQL then ends all others, and recovers from
+			// its log.
+			_, err := d.db.Exec(`COPY (SELECT pg_backend_pid()) TO PROGRAM 'read pid; kill -KILL $pid'`)
+			require.Error(t, err)
+		}
+		d.awaitCalls()
+	})
+	require.Positive(t, d.failures.Load(), "the crashes have interrupted no call")
 }

@@ -41,8 +41,8 @@ func newService(c *coordinator.Coordinator, s *store) *service {
 }
 
 // work is the function for Run.
-func (s *service) work(ctx context.Context, p int, lease *coordinator.Lease) error {
-	l, err := s.store.load(ctx, p, lease)
+func (s *service) work(ctx context.Context, _ int, lease *coordinator.Lease) error {
+	l, err := s.store.load(ctx, lease.Token())
 	if err != nil {
 		return err
 	}
@@ -50,29 +50,53 @@ func (s *service) work(ctx context.Context, p int, lease *coordinator.Lease) err
 }
 
 // do runs c, in whichever process owns its account.
-func (s *service) do(ctx context.Context, c call) (result answer) {
+func (s *service) do(ctx context.Context, c call) answer {
 	ctx, cancel := context.WithTimeout(ctx, routeTimeout)
 	defer cancel()
-	forward := func(ctx context.Context, owner partition.Owner) (err error) {
-		result, err = s.forward(ctx, owner.Value, c)
-		return err
-	}
-	if err := s.router.Do(ctx, c.Account, c.local(&result), forward); err != nil {
-		return failure(err)
-	}
-	return result
-}
 
-// doLocal runs a call that another process has forwarded. It never forwards it again.
-func (s *service) doLocal(ctx context.Context, c call) (result answer) {
-	err := s.router.DoLocal(ctx, c.Account, c.local(&result))
+	// Do alone would also run c here, but would let it wait for its turn until routeTimeout. On an
+	// overloaded account, such calls would crowd out the forwarded ones.
+	result, err := s.runIfOwner(ctx, c)
 	if errors.Is(err, partition.ErrNotOwner) {
-		return answer{http.StatusMisdirectedRequest, err.Error()}
+		forward := func(ctx context.Context, owner partition.Owner) (err error) {
+			result, err = s.forward(ctx, owner.Value, c)
+			return err
+		}
+		err = s.router.Do(ctx, c.Account, c.local(&result), forward)
 	}
 	if err != nil {
 		return failure(err)
 	}
 	return result
+}
+
+// doForwarded runs a call that another process has forwarded. It never forwards it again.
+func (s *service) doForwarded(ctx context.Context, c call) answer {
+	result, err := s.runIfOwner(ctx, c)
+	if errors.Is(err, partition.ErrNotOwner) {
+		return answer{http.StatusMisdirectedRequest, err.Error()}
+	}
+	if err != nil {
+		result = failure(err)
+	}
+	// A proxy between the processes may repeat a request after status 503. Each repetition of a
+	// write that fails would make the partition load again.
+	if result.status == http.StatusServiceUnavailable {
+		result.status = http.StatusInternalServerError
+	}
+	return result
+}
+
+// runIfOwner runs c if this process serves its account, and returns ErrNotOwner otherwise.
+//
+// It limits the wait for the account's turn. Suppose that an account gets more calls than it can
+// serve, and that each waits for as long as its sender does. The oldest call is next, so each would
+// start just before its sender gives up. All those calls would be written, and none answered.
+func (s *service) runIfOwner(ctx context.Context, c call) (result answer, err error) {
+	ctx, cancel := context.WithTimeout(ctx, turnTimeout)
+	defer cancel()
+	err = s.router.DoLocal(ctx, c.Account, c.local(&result))
+	return result, err
 }
 
 // local returns the function that runs c at its owner, and stores its answer in result.
@@ -108,8 +132,11 @@ func (s *service) forward(ctx context.Context, address string, c call) (answer, 
 	}
 	defer response.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(response.Body, maxBodyBytes))
-	if response.StatusCode == http.StatusMisdirectedRequest {
+	switch {
+	case response.StatusCode == http.StatusMisdirectedRequest:
 		return answer{}, partition.ErrNotOwner
+	case response.StatusCode >= http.StatusInternalServerError:
+		return answer{}, fmt.Errorf("the owner at %s answered %s", address, response.Status)
 	}
 	return answer{response.StatusCode, string(bytes.TrimSpace(text))}, err
 }

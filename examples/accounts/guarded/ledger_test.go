@@ -1,0 +1,138 @@
+package guarded
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/partition"
+	"github.com/palisade-go/palisade/examples/accounts/internal/dbtest"
+	"github.com/palisade-go/palisade/token"
+)
+
+const setName = "accounts"
+
+// An owner is a process that serves all partitions.
+type owner struct {
+	store  *Store
+	router *partition.Router[*Ledger]
+	stop   func() // ends Run
+}
+
+func start(t *testing.T, cluster *locktest.Cluster, db *sql.DB, count int) *owner {
+	store, err := Open(t.Context(), db, count)
+	require.NoError(t, err)
+	set := partition.New(cluster.AddClient().Coordinator(), setName, count)
+	o := &owner{store: store, router: partition.NewRouter[*Ledger](set)}
+
+	ctx, cancel := context.WithCancel(t.Context())
+	returned := make(chan error, 1)
+	go func() { returned <- set.Run(ctx, "owner", store.Work(o.router)) }()
+	o.stop = sync.OnceFunc(func() {
+		cancel()
+		<-returned
+	})
+	t.Cleanup(o.stop)
+	return o
+}
+
+// add makes a routed call of Add, and also returns the ledger on which it ran.
+func (o *owner) add(ctx context.Context, account, id string, cents int64) (balance int64, used *Ledger, err error) {
+	local := func(ctx context.Context, l *Ledger) (err error) {
+		used = l
+		balance, err = l.Add(ctx, account, id, cents)
+		return err
+	}
+	forward := func(context.Context, partition.Owner) error { return partition.ErrNotOwner }
+	err = o.router.Do(ctx, account, local, forward)
+	return balance, used, err
+}
+
+func TestAdd(t *testing.T) {
+	db, _ := dbtest.New(t)
+	o := start(t, locktest.New(t, 1), db, 1)
+	var loaded *Ledger
+	for _, test := range []struct {
+		account, id string
+		cents       int64
+		balance     int64
+		err         error
+	}{
+		{"ada", "1", 250, 250, nil},
+		{"bob", "1", 7, 7, nil},
+		{"ada", "1", 9, 0, token.ErrIdempotencyKeyReused},
+		{"ada", "2", -300, 0, ErrInsufficientFunds},
+		{"ada", "3", -200, 50, nil},
+		{"ada", "3", -200, 50, nil},
+		{"ada", "1", 250, 250, nil},
+		{"ada", "4", 400, 450, nil},
+		{"ada", "2", -300, 0, ErrInsufficientFunds}, // although the account has enough by now
+	} {
+		balance, used, err := o.add(t.Context(), test.account, test.id, test.cents)
+		require.ErrorIs(t, err, test.err, test)
+		require.Equal(t, test.balance, balance, test)
+		require.True(t, loaded == nil || loaded == used, "%v made the partition load again", test)
+		loaded = used
+	}
+}
+
+func TestChangeCount(t *testing.T) {
+	const accounts = 20
+	for _, counts := range [][2]int{{16, 8}, {8, 16}} {
+		t.Run(fmt.Sprint(counts), func(t *testing.T) {
+			oldCount, newCount := counts[0], counts[1]
+			ctx := t.Context()
+			db, _ := dbtest.New(t)
+			cluster := locktest.New(t, 1)
+			c := cluster.Node(1).Coordinator()
+
+			old := start(t, cluster, db, oldCount)
+			paused := map[string]*Ledger{} // as if the old process had paused before its writes
+			for i := range accounts {
+				account := fmt.Sprint(i)
+				_, used, err := old.add(ctx, account, "before", 5)
+				require.NoError(t, err)
+				paused[account] = used
+			}
+			old.stop()
+
+			// load reports whether a process with the given count can work.
+			load := func(count int) error {
+				s, err := Open(ctx, db, count)
+				require.NoError(t, err)
+				return c.Do(ctx, lockKey(setName, 0), func(ctx context.Context, lease *coordinator.Lease) error {
+					_, err := s.load(ctx, 0, lease)
+					return err
+				})
+			}
+			require.ErrorContains(t, load(newCount), "the database has", "a rolling update must not change the count")
+			require.NoError(t, old.store.ChangeCount(ctx, c, setName, newCount))
+			require.ErrorContains(t, load(oldCount), "the database has", "a process that resumes must not load")
+
+			for account, l := range paused {
+				_, err := l.Add(ctx, account, "late", 1)
+				require.ErrorIs(t, err, token.ErrStale)
+			}
+			next := start(t, cluster, db, newCount)
+			for account := range paused {
+				balance, found, err := next.store.EarlierResult(ctx, setName, oldCount, account, "before")
+				require.NoError(t, err)
+				require.True(t, found)
+				require.EqualValues(t, 5, balance)
+
+				_, found, err = next.store.EarlierResult(ctx, setName, oldCount, account, "after")
+				require.NoError(t, err)
+				require.False(t, found)
+				balance, _, err = next.add(ctx, account, "after", 5)
+				require.NoError(t, err)
+				require.EqualValues(t, 10, balance)
+			}
+		})
+	}
+}
