@@ -45,8 +45,13 @@ var (
 	errUnregistered          = errors.New("sqlfence: another transaction is changing the fence")
 )
 
-// refreshInterval is how often concurrent transactions record that their fence is in use.
-const refreshInterval = time.Second
+// refreshInterval is how often concurrent transactions record that their fence is in use. That
+// takes a transaction of its own, so a lease that writes less often pays for two with each write.
+//
+// PruneFences keeps a registered fence for this much longer. Releases before 0.3.0 add only a
+// second, so they can prune such a fence 59 seconds early. No stale write passes because of that:
+// pruning never lowers a fence, whichever rows it chooses.
+const refreshInterval = time.Minute
 
 // DoConcurrent is like [Guard.Do], but the transactions of one lease run at the same time. Use it
 // for a leader with several workers, or a job that opens a second transaction during its first. In
@@ -66,7 +71,7 @@ const refreshInterval = time.Second
 // runs DDL on MySQL, its writes escape that check, and the error is [ErrTxDone].
 //
 // For one key, DoConcurrent adds four statements, or six on MySQL, besides those for an idempotency
-// key. The first call of a lease, and one call a second, also run a short transaction of their own.
+// key. The first call of a lease, and one call a minute, also run a short transaction of their own.
 // For a lease with a single transaction, Do is cheaper.
 //
 // SQLite has only one writer at a time, so there DoConcurrent is the same as Do.

@@ -56,6 +56,9 @@ func bucketOf(resource string) int64 {
 // of a longer lease, such as a leader's, outside prefix, and call [Guard.Accept] once when that
 // lease begins, so that the key has a fence.
 //
+// [Guard.DoConcurrent] records the use of a fence only once a minute. So if a key's last holder has
+// called it, the fence is kept for up to a minute longer than olderThan.
+//
 // A fence is kept if its token is above [token.At] for the time olderThan ago, so that a token that
 // was never issued cannot block new keys. Fences that are locked are left for the next call. The
 // fences are hashed into 256 buckets, and a transaction that creates one locks its whole bucket

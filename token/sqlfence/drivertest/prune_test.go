@@ -116,15 +116,37 @@ func TestPruneFences_PrefixIsLiteral(t *testing.T) {
 	})
 }
 
-// DoConcurrent records its use only once a second, so its fence must be kept for a second longer.
+// ageFences makes every fence on PostgreSQL older by d.
+func (f fixture) ageFences(t *testing.T, d time.Duration) {
+	t.Helper()
+	f.exec(t, `UPDATE palisade_fence SET at = at - make_interval(secs => $1)`, d.Seconds())
+}
+
+func TestDoConcurrent_RecordsUseOnceAMinute(t *testing.T) {
+	f := newFixture(t, postgresAt(sql.LevelReadCommitted), sqlfence.Config{})
+	// recordsUse makes a write, and reports whether it has changed the fence's row.
+	recordsUse := func() bool {
+		const rowVersion = `SELECT xmin::text::bigint FROM palisade_fence`
+		before := f.queryInt(t, rowVersion)
+		require.NoError(t, f.during(t, document(5), func() {}))
+		return f.queryInt(t, rowVersion) != before
+	}
+	require.NoError(t, f.during(t, document(5), func() {}))
+	f.ageFences(t, 40*time.Second)
+	require.False(t, recordsUse())
+	f.ageFences(t, 21*time.Second)
+	require.True(t, recordsUse())
+	require.False(t, recordsUse())
+}
+
+// DoConcurrent records its use only once a minute, so its fence must be kept for a minute longer.
 func TestPruneFences_AllowsForUnrecordedUse(t *testing.T) {
 	f := newFixture(t, postgresAt(sql.LevelReadCommitted), sqlfence.Config{})
-	start := time.Now()
 	require.NoError(t, f.during(t, document(5), func() {}))
-	f.exec(t, `UPDATE palisade_fence SET at = at - make_interval(secs => $1)`, pruneAge.Seconds())
-	if f.prune(t) > 0 {
-		require.GreaterOrEqual(t, time.Since(start), time.Second)
-	}
+	f.ageFences(t, pruneAge+40*time.Second)
+	require.Zero(t, f.prune(t))
+	f.ageFences(t, 21*time.Second)
+	require.Equal(t, 1, f.prune(t))
 }
 
 // Another holder writes, and its fence is pruned, between the transaction's snapshot and Fence.
