@@ -205,7 +205,10 @@ func postgresDir(t *testing.T) string {
 func TestBench_Routed(t *testing.T) {
 	testutil.Integration(t)
 	out := t.TempDir()
-	names := []string{"routed-1", "routed-256", "locked-16", "update-16-routed", "update-16-lock", "update-16-advisory"}
+	names := []string{
+		"routed-1", "routed-256", "locked-16", "update-16-routed", "update-16-lock", "update-16-advisory",
+		"update-hot-column", "remote-1-column",
+	}
 	require.NoError(t, bench(t.Context(), []string{
 		"-peers", "palisade", "-only", strings.Join(names, ",") + ",busy-70pct-routed", "-rounds", "1", "-busy-for", "1s",
 		"-dir", postgresDir(t), "-out", out,
@@ -216,6 +219,7 @@ func TestBench_Routed(t *testing.T) {
 		require.Regexp(t, name+`,pairs/s,palisade,[1-9]`, string(csv))
 	}
 	require.Regexp(t, `routed-1,local calls \(%\),palisade,[1-9]\d?[.,]`, string(csv), "neither none nor all")
+	require.Regexp(t, `remote-1-column,acquire p50 \(ms\),palisade,[1-9]`, string(csv), "a round trip takes a millisecond")
 	require.Contains(t, string(csv), "busy-70pct-routed,failed pairs,palisade,0,")
 }
 

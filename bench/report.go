@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/loadgen"
 	"github.com/palisade-go/palisade/bench/suite"
 )
@@ -186,7 +187,7 @@ var targets = slices.Concat([]target{
 
 	// ReleaseAsync
 	{text: "throughput: async-1 / own-1", value: rate("async-1", palisade), by: rate("own-1", palisade), limit: 1.5, atLeast: true},
-}, contentionTargets(), routedTargets(), noisyTargets(), busyTargets())
+}, contentionTargets(), routedTargets(), updateTargets(), noisyTargets(), busyTargets())
 
 // busyTargets returns the targets of the busy workloads. The optional ones test only the leases.
 func busyTargets() []target {
@@ -238,6 +239,25 @@ func routedTargets() []target {
 		)
 	}
 	return list
+}
+
+// updateTargets returns the targets of routed updates with a fence column, against an advisory
+// lock. With a delay, they apply where round trips limit the rate, and not the processors.
+func updateTargets() []target {
+	toAdvisory := func(family string, load suite.CallLoad, limit float64) target {
+		column := load.Name(family, driver.ColumnUpdate)
+		advisory := load.Name(family, driver.AdvisoryUpdate)
+		text := column + ": throughput / advisory lock"
+		return target{text: text, value: rate(column, palisade), by: rate(advisory, palisade), limit: limit, atLeast: true}
+	}
+	var loopback, remote []target
+	for _, load := range suite.UpdateLoads {
+		loopback = append(loopback, toAdvisory("update", load, 1))
+		if load.Workers == 1 || load.Hot {
+			remote = append(remote, toAdvisory("remote", load, 2))
+		}
+	}
+	return slices.Concat(loopback, remote)
 }
 
 // allLeasesKept returns the target that every holder of a workload keeps its lease.

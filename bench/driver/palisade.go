@@ -36,6 +36,7 @@ type palisadeCluster struct {
 	logBandwidth   int
 	tags           []string // result of Tags, once known
 
+	delay   time.Duration
 	proxies []func() // stop functions; nil unless Config.Delay is set
 
 	database *database // nil until the first update or Transact
@@ -119,6 +120,7 @@ func openPalisade(ctx context.Context, s Config) (*palisadeCluster, error) {
 	c := &palisadeCluster{spawn: spawner(s.Program), dir: s.Dir, groups: s.Groups, ports: ports, nodes: make([]*process.Process, members)}
 	c.vacant = ports.Address(count)
 	c.logBandwidth = s.LogBandwidth
+	c.delay = s.Delay
 	if s.ClientProcesses > 0 {
 		c.maxClientBytes = 1 << 30 // for a million leases of one tenant
 	}

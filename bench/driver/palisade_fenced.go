@@ -104,7 +104,7 @@ func openDatabase(ctx context.Context, parent string) (*database, error) {
 	}
 	db.SetMaxIdleConns(postgresMaxConnections)
 	d := &database{dir: dir, server: server, url: url, db: db}
-	_, err = db.ExecContext(ctx, `CREATE TABLE account (id int PRIMARY KEY, balance bigint)`)
+	_, err = db.ExecContext(ctx, `CREATE TABLE account (id int PRIMARY KEY, balance bigint, last_fence bigint NOT NULL DEFAULT 0)`)
 	if err == nil {
 		err = sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL)
 	}

@@ -39,7 +39,10 @@ func TestCopyDelayed_DelaysOverlap(t *testing.T) {
 		const delay = 15 * time.Millisecond
 		sender, src := net.Pipe()
 		dst, receiver := net.Pipe()
-		go copyDelayed(dst, src, delay)
+		go copyDelayed(dst, src, delay, func(d time.Duration) error {
+			time.Sleep(d)
+			return nil
+		})
 		start := time.Now()
 		go func() {
 			defer sender.Close()

@@ -50,7 +50,12 @@ func forward(ctx context.Context, client net.Conn, target string, delay time.Dur
 	for dst, src := range map[net.Conn]net.Conn{client: server, server: client} {
 		wg.Go(func() {
 			defer dst.Close()
-			copyDelayed(dst, src, delay)
+			timer, err := newPreciseTimer()
+			if err != nil {
+				return
+			}
+			defer timer.close()
+			copyDelayed(dst, src, delay, timer.sleep)
 		})
 	}
 	wg.Wait()
@@ -69,7 +74,7 @@ const (
 
 // copyDelayed copies from src to dst until src ends, and holds back each byte for delay. It
 // keeps reading meanwhile, so that the delays of successive messages overlap as on a long link.
-func copyDelayed(dst io.Writer, src io.ReadCloser, delay time.Duration) {
+func copyDelayed(dst io.Writer, src io.ReadCloser, delay time.Duration, sleep func(time.Duration) error) {
 	chunks := make(chan chunk, maxChunks)
 	go func() {
 		defer close(chunks)
@@ -85,8 +90,11 @@ func copyDelayed(dst io.Writer, src io.ReadCloser, delay time.Duration) {
 		}
 	}()
 	for c := range chunks {
-		time.Sleep(time.Until(c.due))
-		if _, err := dst.Write(c.data); err != nil {
+		err := sleep(time.Until(c.due))
+		if err == nil {
+			_, err = dst.Write(c.data)
+		}
+		if err != nil {
 			_ = src.Close() // ends the reader, and then this loop
 		}
 	}

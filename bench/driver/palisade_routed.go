@@ -17,14 +17,19 @@ import (
 // loadgen.AccountCount accounts.
 type Call string
 
-// The kinds of Call. An update is a transaction that increments the account's row in PostgreSQL.
+// The kinds of Call. An update increments the account's row in PostgreSQL.
 const (
 	RoutedCount    Call = "count"    // the owner increments a counter in memory
 	RoutedUpdate   Call = "routed"   // RoutedCount around an update with Guard.DoConcurrent
+	ColumnUpdate   Call = "column"   // RoutedCount around one statement that checks a fence column
 	LockedUpdate   Call = "lock"     // an update with sqlfence.Fence, under a new lease
 	AdvisoryUpdate Call = "advisory" // an update under an advisory lock
 	routedNothing  Call = "nothing"  // the owner returns at once
 )
+
+// UpdatePrefix is the prefix of the keys of all updates, in every round. With new keys, the owners
+// of the accounts would change, and most calls of Fence would have to insert a row.
+const UpdatePrefix = "account"
 
 // IsRouted reports whether the call runs in the member that owns its account.
 func (c Call) IsRouted() bool { return c != LockedUpdate && c != AdvisoryUpdate }
@@ -52,7 +57,7 @@ type Tally struct {
 // startRouters starts a router in each member, and waits until their shares are even.
 func (c *palisadeCluster) startRouters(ctx context.Context) error {
 	for _, node := range c.nodes {
-		if err := node.Call(ctx, "StartRouter", process.Empty{}, &process.Empty{}); err != nil {
+		if err := node.Call(ctx, "StartRouter", c.delay, &process.Empty{}); err != nil {
 			return err
 		}
 	}
@@ -90,19 +95,27 @@ func (c *palisadeCluster) SelectCall(ctx context.Context, call Call) error {
 // resetAccounts gives each account a row with a balance of zero.
 func (c *palisadeCluster) resetAccounts(ctx context.Context) error {
 	if c.database == nil {
-		if err := c.startDatabase(ctx); err != nil {
+		return c.createAccounts(ctx)
+	}
+	_, err := c.database.db.ExecContext(ctx, `UPDATE account SET balance = 0`)
+	return err
+}
+
+// createAccounts starts the database, inserts the accounts, and connects the members.
+func (c *palisadeCluster) createAccounts(ctx context.Context) error {
+	if err := c.startDatabase(ctx); err != nil {
+		return err
+	}
+	const insert = `INSERT INTO account SELECT generate_series(0, $1::int - 1), 0`
+	if _, err := c.database.db.ExecContext(ctx, insert, loadgen.AccountCount); err != nil {
+		return err
+	}
+	for _, node := range c.nodes {
+		if err := node.Call(ctx, "ConnectDatabase", c.database.url, &process.Empty{}); err != nil {
 			return err
 		}
-		for _, node := range c.nodes {
-			if err := node.Call(ctx, "ConnectDatabase", c.database.url, &process.Empty{}); err != nil {
-				return err
-			}
-		}
 	}
-	const reset = `INSERT INTO account SELECT generate_series(0, $1::int - 1), 0
-		ON CONFLICT (id) DO UPDATE SET balance = 0`
-	_, err := c.database.db.ExecContext(ctx, reset, loadgen.AccountCount)
-	return err
+	return nil
 }
 
 // CheckCalls implements Caller.

@@ -14,6 +14,10 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/palisade-go/palisade/bench/loadgen"
 	"github.com/palisade-go/palisade/bench/process"
@@ -37,6 +41,7 @@ const (
 type accountService struct {
 	node    *coordinator.Coordinator
 	router  *partition.Router[*coordinator.Lease]
+	dialer  DelayDialer // for forwarded calls and the database
 	client  *http.Client
 	running context.Context // its cause says why Run or the server has stopped
 	share   atomic.Int64    // number of partitions
@@ -52,18 +57,21 @@ type accountService struct {
 }
 
 // StartRouter serves a share of the accounts until the process exits. From then on, the node's
-// workers and its application make calls instead of pairs.
-func (n *palisadeNode) StartRouter(_ process.Empty, _ *process.Empty) error {
+// workers and its application make calls instead of pairs. delay is Config.Delay.
+func (n *palisadeNode) StartRouter(delay time.Duration, _ *process.Empty) error {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
 	}
 	running, stop := context.WithCancelCause(context.Background())
 	set := partition.New(n.node, "accounts", routedPartitions)
+	dialer := DelayDialer{Delay: delay}
+	transport := &http.Transport{DialContext: dialer.DialContext, MaxIdleConnsPerHost: forwardConnections}
 	s := &accountService{
 		node:    n.node,
 		router:  partition.NewRouter[*coordinator.Lease](set),
-		client:  &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: forwardConnections}},
+		dialer:  dialer,
+		client:  &http.Client{Transport: transport},
 		running: running,
 	}
 	go func() { stop(http.Serve(listener, s)) }()
@@ -83,15 +91,39 @@ func (n *palisadeNode) Share(_ process.Empty, share *int) error {
 }
 
 // ConnectDatabase prepares the node for updates.
-func (n *palisadeNode) ConnectDatabase(url string, _ *process.Empty) (err error) {
+func (n *palisadeNode) ConnectDatabase(url string, _ *process.Empty) error {
 	s := n.accounts
-	if s.db, err = sql.Open("pgx", url); err != nil {
+	config, err := pgx.ParseConfig(url)
+	if err != nil {
 		return err
 	}
+	config.DialFunc = s.dialer.DialContext
+	s.db = stdlib.OpenDB(*config)
 	s.db.SetMaxOpenConns(databaseConnections)
 	s.db.SetMaxIdleConns(databaseConnections)
 	s.guard, err = sqlfence.New(s.db, sqlfence.PostgreSQL, sqlfence.Config{Isolation: sql.LevelReadCommitted})
-	return err
+	if err != nil {
+		return err
+	}
+	return s.raiseFences(context.Background())
+}
+
+// raiseFences raises the fence column of the accounts that this member owns.
+//
+// A service does that in an account's first call under a lease. But a short turn uses most accounts
+// only once, so it would measure those first calls and not the steady state.
+func (s *accountService) raiseFences(ctx context.Context) error {
+	const raise = `UPDATE account SET last_fence = $2 WHERE id = $1 AND last_fence <= $2`
+	for account := range loadgen.AccountCount {
+		key := loadgen.AccountKey(UpdatePrefix, account)
+		err := s.router.DoLocal(ctx, key, func(ctx context.Context, lease *coordinator.Lease) error {
+			return sqlfence.RequireRowsAffected(s.db.ExecContext(ctx, raise, account, lease.Token()))
+		})
+		if err != nil && !errors.Is(err, partition.ErrNotOwner) {
+			return err
+		}
+	}
+	return nil
 }
 
 // SelectCall sets the workers' call, and resets the counts.
@@ -164,9 +196,13 @@ func (s *accountService) local(call Call, key string) func(context.Context, *coo
 			return err
 		}
 		count := s.counters[account].Load()
-		if call == RoutedUpdate {
+		switch call {
+		case RoutedUpdate:
 			err = s.update(ctx, DoConcurrent, key, lease)
-		} else {
+		case ColumnUpdate:
+			const write = `UPDATE account SET balance = $2 WHERE id = $1 AND last_fence = $3`
+			err = sqlfence.RequireRowsAffected(s.db.ExecContext(ctx, write, account, count+1, lease.Token()))
+		default:
 			runtime.Gosched()
 		}
 		s.counters[account].Store(count + 1)

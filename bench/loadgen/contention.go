@@ -12,6 +12,9 @@ import (
 // AccountCount is the number of keys of the Accounts pattern.
 const AccountCount = 1000
 
+// AccountKey returns the key of an account in the Accounts pattern.
+func AccountKey(prefix string, account int) string { return fmt.Sprintf("%s/%03d", prefix, account) }
+
 // accountStride spreads the popular accounts over the sort order, in which most systems lock them.
 // If the most popular one came first, they would hold it while they acquire all the others.
 // It has no common factor with AccountCount.
@@ -33,7 +36,7 @@ func (p Plan) accounts(worker int) func(int) []string {
 		for len(keys) < p.SetSize {
 			rank, _ := slices.BinarySearch(cumulative, total*random.Float64())
 			account := (AccountCount/2 + rank*accountStride) % AccountCount
-			key := fmt.Sprintf("%s/%03d", p.Prefix, account)
+			key := AccountKey(p.Prefix, account)
 			if !slices.Contains(keys, key) {
 				keys = append(keys, key)
 			}

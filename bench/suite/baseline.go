@@ -1,11 +1,13 @@
 package suite
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net"
 	"os"
 	"path/filepath"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -55,15 +57,33 @@ func MeasureDisk(dir string, t Trial) (v Values, err error) {
 	}, nil
 }
 
-// MeasureLoopback measures TCP round-trip latency on the loopback interface.
-func MeasureLoopback(t Trial) (v Values, err error) {
+// MeasureLoopback measures TCP round-trip latency on the loopback interface, both as it is and with
+// LinkDelay. The latter shows how precise that delay is on this machine.
+func MeasureLoopback(t Trial) (Values, error) {
+	plain, err := measureRoundTrips(t, 0)
+	if err != nil {
+		return nil, err
+	}
+	delayed, err := measureRoundTrips(t, LinkDelay)
+	if err != nil {
+		return nil, err
+	}
+	return Values{
+		RoundTripP50.Name:       Milliseconds(plain.Quantile(0.5)),
+		RoundTripP99.Name:       Milliseconds(plain.Quantile(0.99)),
+		RemoteRoundTripP50.Name: Milliseconds(delayed.Quantile(0.5)),
+	}, nil
+}
+
+// measureRoundTrips sends records to an echo server, with the given delay in each direction.
+func measureRoundTrips(t Trial, delay time.Duration) (*loadgen.Histogram, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
 	defer listener.Close()
 	go echo(listener)
-	conn, err := net.Dial("tcp", listener.Addr().String())
+	conn, err := driver.DelayDialer{Delay: delay}.DialContext(context.Background(), "tcp", listener.Addr().String())
 	if err != nil {
 		return nil, err
 	}
@@ -80,10 +100,7 @@ func MeasureLoopback(t Trial) (v Values, err error) {
 		}
 		h.Add(loadgen.Now().Sub(start))
 	}
-	return Values{
-		RoundTripP50.Name: Milliseconds(h.Quantile(0.5)),
-		RoundTripP99.Name: Milliseconds(h.Quantile(0.99)),
-	}, nil
+	return &h, nil
 }
 
 // echo accepts one connection and echoes its input until it is closed.

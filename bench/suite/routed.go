@@ -3,6 +3,8 @@ package suite
 import (
 	"context"
 	"fmt"
+	"slices"
+	"time"
 
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/loadgen"
@@ -11,8 +13,37 @@ import (
 // LocalCalls is the share of routed calls whose worker runs in the member that owns the key.
 var LocalCalls = Metric{"local calls", "%", false}
 
-// RoutedWorkers lists the numbers of workers of the routed, locked and update workloads.
+// RoutedWorkers lists the numbers of workers of the routed and locked workloads.
 var RoutedWorkers = []int{1, 16, 256}
+
+// LinkDelay is the delay of each link in the remote workloads, in each direction.
+const LinkDelay = 500 * time.Microsecond
+
+// A CallLoad is a number of workers, and the accounts that they call.
+type CallLoad struct {
+	Workers int
+	// Hot makes all workers call one account, instead of drawing from all.
+	Hot bool
+}
+
+// UpdateLoads lists the loads of the update and remote workloads.
+var UpdateLoads = []CallLoad{{Workers: 1}, {Workers: 16}, {Workers: 256}, {Workers: 16, Hot: true}}
+
+// Name returns the name of the workload in a family that makes call under this load.
+func (l CallLoad) Name(family string, call driver.Call) string {
+	if l.Hot {
+		return fmt.Sprintf("%s-hot-%s", family, call)
+	}
+	return fmt.Sprintf("%s-%d-%s", family, l.Workers, call)
+}
+
+func (l CallLoad) String() string {
+	accounts := loadgen.AccountCount
+	if l.Hot {
+		accounts = 1
+	}
+	return plural(l.Workers, "worker") + " on " + plural(accounts, "account")
+}
 
 // routedWorkloads returns the workloads that compare routed calls with a lock for each call.
 //
@@ -22,15 +53,34 @@ func routedWorkloads() []Workload {
 	var list []Workload
 	for _, workers := range RoutedWorkers {
 		own := Own(workers).Name
-		update := fmt.Sprintf("update-%d-", workers)
-		routedUpdate := update + "routed"
-		list = append(list,
-			calls(fmt.Sprint("routed-", workers), "empty routed calls", workers, driver.RoutedCount).comparedWith(own),
-			locked(workers).comparedWith(own),
-			calls(routedUpdate, "routed updates with DoConcurrent", workers, driver.RoutedUpdate),
-			calls(update+"lock", "updates, each under a new lease with Fence", workers, driver.LockedUpdate).comparedWith(routedUpdate),
-			calls(update+"advisory", "updates, each under an advisory lock", workers, driver.AdvisoryUpdate).comparedWith(routedUpdate),
-		)
+		routed := calls(fmt.Sprint("routed-", workers), "empty routed calls", CallLoad{Workers: workers}, driver.RoutedCount)
+		list = append(list, routed.comparedWith(own), locked(workers).comparedWith(own))
+	}
+	return slices.Concat(list, updates("update", 0), updates("remote", LinkDelay))
+}
+
+// updates returns a family of workloads that update rows, over links with the given delay. Those
+// with the same load share their rounds.
+func updates(family string, delay time.Duration) []Workload {
+	kinds := []struct {
+		call        driver.Call
+		description string
+	}{
+		{driver.ColumnUpdate, "routed updates with a fence column"},
+		{driver.RoutedUpdate, "routed updates with DoConcurrent"},
+		{driver.LockedUpdate, "updates, each under a new lease with Fence"},
+		{driver.AdvisoryUpdate, "updates, each under an advisory lock"},
+	}
+	var list []Workload
+	for _, load := range UpdateLoads {
+		for _, kind := range kinds {
+			w := calls(load.Name(family, kind.call), kind.description, load, kind.call)
+			w.Delay = delay
+			if delay > 0 {
+				w.Description += fmt.Sprintf(", with %v on every link in each direction", delay)
+			}
+			list = append(list, w.comparedWith(load.Name(family, driver.ColumnUpdate)))
+		}
 	}
 	return list
 }
@@ -51,7 +101,7 @@ func accountPlan(t Trial, workers int) loadgen.Plan {
 func locked(workers int) Workload {
 	return Workload{
 		Name:        fmt.Sprint("locked-", workers),
-		Description: fmt.Sprintf("%s on %d accounts: a lock for each empty call", plural(workers, "worker"), loadgen.AccountCount),
+		Description: fmt.Sprintf("%v: a lock for each empty call", CallLoad{Workers: workers}),
 		Systems:     []string{"palisade", "etcd", "redis"},
 		Workers:     workers,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
@@ -63,27 +113,30 @@ func locked(workers int) Workload {
 }
 
 // calls returns a workload in which a whole call counts as a pair, and its time as an acquire.
-func calls(name, description string, workers int, call driver.Call) Workload {
+func calls(name, description string, load CallLoad, call driver.Call) Workload {
 	return Workload{
 		Name:        name,
-		Description: fmt.Sprintf("%s on %d accounts: %s", plural(workers, "worker"), loadgen.AccountCount, description),
+		Description: fmt.Sprintf("%v: %s", load, description),
 		Systems:     membersOnly,
-		Workers:     workers,
+		Workers:     load.Workers,
 		Routed:      true,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			return measureCalls(ctx, t, workers, call)
+			return measureCalls(ctx, t, load, call)
 		},
 	}
 }
 
-func measureCalls(ctx context.Context, t Trial, workers int, call driver.Call) (Values, error) {
-	plan := accountPlan(t, workers)
+func measureCalls(ctx context.Context, t Trial, load CallLoad, call driver.Call) (Values, error) {
+	plan := accountPlan(t, load.Workers)
 	if call.IsUpdate() {
 		if reason := (driver.Postgres{}).Missing(); reason != "" {
 			return nil, &UnsupportedError{"PostgreSQL: " + reason}
 		}
-		// With new keys in each round, most calls of Fence would have to insert a row.
-		plan.Prefix = "account"
+		plan.Prefix = driver.UpdatePrefix
+	}
+	if load.Hot {
+		plan.Keys = loadgen.One
+		plan.Prefix = loadgen.AccountKey(plan.Prefix, 0)
 	}
 	caller := t.Cluster.(driver.Caller)
 	if err := caller.SelectCall(ctx, call); err != nil {

@@ -225,6 +225,8 @@ var (
 	SyncP99      = Metric{"fdatasync p99", "ms", false}
 	RoundTripP50 = Metric{"round trip p50", "ms", false}
 	RoundTripP99 = Metric{"round trip p99", "ms", false}
+
+	RemoteRoundTripP50 = Metric{"remote round trip p50", "ms", false}
 )
 
 // Metrics lists all metrics in table order.
@@ -239,7 +241,7 @@ var Metrics = []Metric{
 	CommitsPerSecond, WriteP50, WriteP99, FailedTransactions,
 	LeasesLost, NewClient, FloodCompleted, FloodFailed,
 	Elections, Utilization, RequestP99,
-	SyncP50, SyncP99, RoundTripP50, RoundTripP99,
+	SyncP50, SyncP99, RoundTripP50, RoundTripP99, RemoteRoundTripP50,
 }
 
 // Values maps metric names to measurements.
