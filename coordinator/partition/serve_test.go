@@ -150,7 +150,9 @@ func TestServe_CallFails(t *testing.T) {
 				running := f.hold(f.Context(), p, "b")
 				require.Equal(f, err, failing.end(err))
 				require.ErrorIs(f, harness.Receive(f, waiting.result), partition.ErrNotOwner)
-				require.ErrorIs(f, p.router.DoLocal(f.Context(), "c", doNothing), partition.ErrNotOwner)
+				for range 20 { // a call locks a free key only by chance once the server has stopped
+					require.ErrorIs(f, p.router.DoLocal(f.Context(), "c", doNothing), partition.ErrNotOwner)
+				}
 				require.Error(f, s.work.Err())
 				require.Empty(f, s.served)
 
