@@ -128,15 +128,15 @@ func runRouter(t *testing.T, count int) (*metrics.Metrics, *partition.Router[int
 }
 
 // routeCalls starts a process that serves count partitions. At each interval, it makes call number
-// n for a new key, whose result is that of write.
-func routeCalls(t *testing.T, count int, interval time.Duration, write func(ctx context.Context, n int) error) *metrics.Metrics {
+// n for the next of the given number of keys. Its result is that of write.
+func routeCalls(t *testing.T, count, keys int, interval time.Duration, write func(ctx context.Context, n int) error) *metrics.Metrics {
 	m, router := runRouter(t, count)
 	var calls sync.WaitGroup
 	t.Cleanup(calls.Wait)
 	calls.Go(func() {
 		for n := 0; t.Context().Err() == nil; n++ {
 			local := func(ctx context.Context, _ int) error { return write(ctx, n) }
-			calls.Go(func() { _ = router.Do(t.Context(), fmt.Sprint(n), local, refuse) })
+			calls.Go(func() { _ = router.Do(t.Context(), fmt.Sprint(n%keys), local, refuse) })
 			time.Sleep(interval)
 		}
 	})
@@ -193,10 +193,10 @@ var idleCases = map[string]idleCase{
 		return m
 	}},
 	"every routed call fails": {fires: true, start: func(t *testing.T) *metrics.Metrics {
-		return routeCalls(t, 1, time.Second, func(context.Context, int) error { return io.EOF })
+		return routeCalls(t, 1, 1000, time.Second, func(context.Context, int) error { return io.EOF })
 	}},
 	"every routed call times out": {fires: true, start: func(t *testing.T) *metrics.Metrics {
-		return routeCalls(t, 1, time.Second, func(ctx context.Context, _ int) error {
+		return routeCalls(t, 1, 1000, time.Second, func(ctx context.Context, _ int) error {
 			ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 			defer cancel()
 			<-ctx.Done()
@@ -204,15 +204,18 @@ var idleCases = map[string]idleCase{
 		})
 	}},
 	"some routed calls fail": {start: func(t *testing.T) *metrics.Metrics {
-		return routeCalls(t, 1, 410*time.Millisecond, func(_ context.Context, n int) error {
+		return routeCalls(t, 1, 1000, 410*time.Millisecond, func(_ context.Context, n int) error {
 			if n%7 == 0 {
 				return io.EOF
 			}
 			return nil
 		})
 	}},
+	"one routed call keeps failing": {start: func(t *testing.T) *metrics.Metrics {
+		return routeCalls(t, 1, 1, 3*time.Second, func(context.Context, int) error { return io.EOF })
+	}},
 	"rare routed calls fail": {start: func(t *testing.T) *metrics.Metrics {
-		return routeCalls(t, 64, 3*time.Second, func(context.Context, int) error { return io.EOF })
+		return routeCalls(t, 64, 1000, 3*time.Second, func(context.Context, int) error { return io.EOF })
 	}},
 	"full quota": {fires: true, start: func(t *testing.T) *metrics.Metrics {
 		small := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.ClientLimits.MaxBytes = 1 << 20 })

@@ -21,10 +21,6 @@ const (
 // keeps a lease that always ends at once from causing a busy loop.
 const lossDelay = 500 * time.Millisecond
 
-// maxRepeatedFailure is how soon after its start a call of work must fail for the metrics to expect
-// that the next will fail too. It exceeds the time after which Linux gives up connecting.
-const maxRepeatedFailure = 3 * time.Minute
-
 // A claim is a partition that counts toward this process's share. It ends when its context is
 // canceled, even if work has not returned yet.
 type claim struct {
@@ -54,11 +50,14 @@ func (r *runner) start(ctx context.Context, p int, lease *coordinator.Lease, end
 // For the same reason, a claim whose lease has ended is given up.
 func (r *runner) keep(c *claim, lease *coordinator.Lease) {
 	defer c.stop(nil)
-	history := workHistory{backoff: wait.Backoff{Base: minRestartDelay}}
+	backoff := wait.Backoff{Base: minRestartDelay}
+	var next trial
 	for {
 		began := time.Now()
-		call := r.call(c, lease, history.trial)
-		delay := history.add(call, began)
+		call := r.call(c, lease, next.length)
+		lasted := time.Since(began)
+		next.update(call, lasted)
+		delay := restartDelay(&backoff, call, lasted)
 		wait.For(c.ctx, lease.Done(), delay)
 		held := lease.Held()
 		_ = lease.Release(c.ctx) // an unconfirmed release continues in the background
@@ -76,36 +75,18 @@ func (r *runner) keep(c *claim, lease *coordinator.Lease) {
 	}
 }
 
-// A workHistory is what a claim remembers of its calls of work that have ended.
-type workHistory struct {
-	backoff wait.Backoff
-	// trial is how long the next call must last for the metrics to count it as working.
-	trial time.Duration
-}
-
-// add records a call of work that has just ended, and returns the delay before the next.
-func (h *workHistory) add(call *workCall, began time.Time) time.Duration {
-	lasted := time.Since(began)
-	h.backoff.Limit = maxRestartDelay
+// restartDelay returns the delay after a call of work that has just ended.
+func restartDelay(backoff *wait.Backoff, call *workCall, lasted time.Duration) time.Duration {
+	backoff.Limit = maxRestartDelay
 	isNewFailure := lasted > maxRestartDelay
-	expectsFailure := lasted <= maxRepeatedFailure
-	if failure := call.failure.Load(); failure != nil {
+	if call.err() != nil {
 		// A key that keeps failing is held back for holdTime after each load. So the partition
 		// loads no more often than with the longest delay, but serves its other keys meanwhile.
-		h.backoff.Limit = maxReloadDelay
+		backoff.Limit = maxReloadDelay
 		isNewFailure = time.Since(call.loaded) >= holdTime
-		// One failed call among others that succeed does not make the partition idle.
-		expectsFailure = failure.isEarly && !call.succeeded.Load()
 	}
-
 	if isNewFailure {
-		h.backoff.Reset()
+		backoff.Reset()
 	}
-	// Work that always fails after a timeout of 30 seconds is running nearly all the time. So the
-	// next call counts as working only once it has clearly outlasted the recent ones.
-	h.trial = max(h.trial, lasted+maxRestartDelay)
-	if !expectsFailure {
-		h.trial = 0
-	}
-	return h.backoff.Next()
+	return backoff.Next()
 }

@@ -3,7 +3,6 @@ package partition
 import (
 	"context"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -12,7 +11,7 @@ import (
 )
 
 const (
-	// holdTime is how long after a load the first failing key is released.
+	// holdTime is for how long a partition is served before its first failing key is released.
 	holdTime = maxReloadDelay
 	// releaseInterval is the time between the releases of two keys.
 	releaseInterval = 5 * time.Millisecond
@@ -33,9 +32,13 @@ const (
 // If a call fails during step 3, the keys that were not released stay for the next load. Otherwise
 // two keys could fail in turn, each right after a load. If all were released together, a key that
 // had failed only once could lose the race against one that always fails, after every load.
+//
+// If a call for another key fails during step 2, the time so far counts after the next load.
+// Otherwise a failure of a new key in each holdTime would keep the whole queue waiting.
 type failingKeys struct {
 	mu   sync.Mutex
 	keys []string
+	held time.Duration // for how long the first key has been held after earlier loads
 }
 
 // add puts key at the end of the queue. If that is full, it forgets the first key.
@@ -48,27 +51,47 @@ func (f *failingKeys) add(key string) {
 	if len(f.keys) == maxFailingKeys {
 		f.keys = slices.Delete(f.keys, 0, 1)
 	}
-	f.keys = append(f.keys, strings.Clone(key))
+	f.keys = append(f.keys, key)
 }
 
-func (f *failingKeys) remove(key string) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.keys = slices.DeleteFunc(f.keys, func(k string) bool { return k == key })
-}
-
-// hold locks the keys in locks, which must be unused, and releases them in the background until ctx
-// is done. It does not block.
+// hold locks the keys in locks, which must be unused, and releases them in the background. It does
+// not block. ctx ends when the server stops, after which no call needs the remaining keys.
 func (f *failingKeys) hold(ctx context.Context, locks *guard.KeyMutex) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for i, key := range f.keys {
-		unlock, _ := locks.Lock(context.Background(), key) // cannot fail for a free key
-		go func() {
-			if wait.Sleep(ctx, holdTime+time.Duration(i)*releaseInterval) {
-				f.remove(key)
-				unlock()
-			}
-		}()
+	if len(f.keys) == 0 {
+		return
 	}
+	keys := slices.Clone(f.keys)
+	unlocks := make([]func(), len(keys))
+	for i, key := range keys {
+		unlocks[i], _ = locks.Lock(context.Background(), key) // cannot fail for a free key
+	}
+	// A key must not leave the queue while its caller may still be waiting at a gate.
+	delay := max(holdTime-f.held, maxProbeInterval)
+	go func() {
+		for i, key := range keys {
+			if !f.awaitRelease(ctx, key, delay) {
+				return
+			}
+			unlocks[i]()
+			delay = releaseInterval
+		}
+	}()
+}
+
+// awaitRelease waits for delay, and removes key from the queue. It reports false if ctx ends first.
+func (f *failingKeys) awaitRelease(ctx context.Context, key string, delay time.Duration) bool {
+	began := time.Now()
+	isDue := wait.Sleep(ctx, delay)
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !isDue {
+		f.held += time.Since(began)
+		return false
+	}
+	f.held = 0
+	f.keys = slices.DeleteFunc(f.keys, func(k string) bool { return k == key })
+	return true
 }

@@ -41,6 +41,14 @@ func (f *fixture) repeat(router *partition.Router[*state], key func() string, lo
 
 func always(key string) func() string { return func() string { return key } }
 
+func everNew() func() string {
+	n := 0
+	return func() string {
+		n++
+		return fmt.Sprint(n)
+	}
+}
+
 // measure lets the calls settle. It then returns the rate of those that succeed, as a share of the
 // rate without faults, and the number of loads a second.
 func (f *fixture) measure(succeeded *atomic.Int64) (share, loadsPerSecond float64) {
@@ -90,14 +98,22 @@ func TestServe_KeyThatFailedOnceIsNotStarved(t *testing.T) {
 	})
 }
 
+func TestServe_HeldKeyIsReleasedDespiteOtherFailures(t *testing.T) {
+	runServing(t, func(f *fixture, p *process, _ *state) {
+		require.Equal(f, io.EOF, f.do(f.Context(), p.router, "a", failAtOnce))
+		f.repeat(p.router, everNew(), func(context.Context, *state) error {
+			time.Sleep(300 * time.Millisecond)
+			return io.EOF
+		})
+		began := time.Now()
+		f.stateOf(p.router, "a")
+		require.Less(f, time.Since(began), time.Second)
+	})
+}
+
 func TestServe_EverNewFailingKeysLoadSlowly(t *testing.T) {
 	runServing(t, func(f *fixture, p *process, _ *state) {
-		n := 0
-		next := func() string {
-			n++
-			return fmt.Sprint(n)
-		}
-		_, loadsPerSecond := f.measure(f.repeat(p.router, next, failAtOnce))
+		_, loadsPerSecond := f.measure(f.repeat(p.router, everNew(), failAtOnce))
 		require.Positive(f, loadsPerSecond)
 		require.LessOrEqual(f, loadsPerSecond, 4.0, "each delay is at least 250 ms")
 	})

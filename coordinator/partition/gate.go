@@ -3,6 +3,7 @@ package partition
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -10,11 +11,15 @@ import (
 )
 
 const (
-	// Bounds of the exponential backoff between the probes of one gate.
-	minProbeInterval = 2 * time.Millisecond
-	maxProbeInterval = 100 * time.Millisecond
-	// minProbeTimeout is how long a probe must stay unanswered, at least, to count as accepted.
-	minProbeTimeout = 20 * time.Millisecond
+	// The interval between the probes of one gate is up to a quarter of the time for which its
+	// owner has been refusing, within these bounds. So it adds little to a wait of any length.
+	minProbeInterval    = 2 * time.Millisecond
+	maxProbeInterval    = 100 * time.Millisecond
+	probeIntervalFactor = 4
+	// minProbeTimeout is how long a probe must stay without an answer, at least, to be overdue.
+	minProbeTimeout = 10 * time.Millisecond
+	// overdueProbes is how many probes in a row must be overdue for the gate to open.
+	overdueProbes = 2
 )
 
 // errRetry is the cause with which a gate opens if its calls should be sent again.
@@ -25,7 +30,8 @@ var errRetry = errors.New("partition: the partition may be served again")
 // Only a call can find out whether the owner has finished loading. If every waiting call tried, the
 // forwards would grow with the waiters, just when the owner or its database is in trouble. So:
 //
-//  1. A call that is refused, or finds no owner, closes the gate. Later calls wait there too.
+//  1. A call that is refused, or finds no owner, closes the gate. Later calls wait there too,
+//     unless they can run in this process.
 //  2. At growing intervals, the gate lets one call through as a probe. If that is refused, it waits
 //     again.
 //  3. When a probe is accepted, the gate opens, and all calls go on. A gate never closes again: the
@@ -39,10 +45,13 @@ type gate struct {
 	open context.CancelCauseFunc
 	// changed signals that the partition has, or is about to get, another owner.
 	changed chan struct{}
+	// hurry asks for a probe at once.
+	hurry chan struct{}
 
 	mu      sync.Mutex
 	waiters map[chan struct{}]bool // a waiter's channel is closed when it is to probe
 	refusal refusal                // the last one, or zero
+	overdue int                    // probes since that refusal
 }
 
 // A refusal is an answer of forward that matches ErrNotOwner.
@@ -54,25 +63,34 @@ type refusal struct {
 
 // newGate returns a closed gate. When ctx is done, it opens, and its calls fail with the cause.
 func newGate(ctx context.Context) *gate {
-	g := &gate{changed: make(chan struct{}, 1), waiters: map[chan struct{}]bool{}}
+	g := &gate{
+		changed: make(chan struct{}, 1),
+		hurry:   make(chan struct{}, 1),
+		waiters: map[chan struct{}]bool{},
+	}
 	g.ctx, g.open = context.WithCancelCause(ctx)
 	return g
 }
 
 // run chooses probes until the gate opens. It opens the gate itself when calls no longer wait
-// there.
-func (g *gate) run() {
-	backoff := wait.Backoff{Base: minProbeInterval, Limit: maxProbeInterval}
-	lastProbe := time.Now()
+// there. slowdown returns the factor for the bounds of the interval between probes.
+func (g *gate) run(slowdown func() int) {
+	since := time.Now() // when the gate has closed, or the owner has changed
+	lastProbe := since
 	for {
+		factor := time.Duration(slowdown())
+		interval := min(factor*minProbeInterval+time.Since(since)/probeIntervalFactor, factor*maxProbeInterval)
+		jitter := rand.N(interval / 2) // or the gates of many partitions would probe together
 		select {
-		case <-time.After(backoff.Next()):
+		case <-time.After(interval - jitter):
+		case <-g.hurry:
 		case <-g.changed:
-			backoff.Reset()
+			since = time.Now()
 		case <-g.ctx.Done():
 			return
 		}
-		// A lone call does not wait while it probes. Opening at once would restart its backoff.
+		// While the only call is away as a probe, the gate has no waiter. If it opened for that
+		// reason, the call's refusal would make a new gate, with the shortest interval again.
 		if g.chooseProbe() {
 			lastProbe = time.Now()
 		} else if time.Since(lastProbe) > maxProbeInterval {
@@ -119,11 +137,25 @@ func (g *gate) wait(ctx context.Context) (isProbe bool, err error) {
 	return false, nil
 }
 
-// probeTimeout returns how long a probe to owner must stay unanswered to count as accepted.
+// probeIsOverdue records that a probe has had no answer within its timeout.
 //
-// An owner answers only when the call has run, and the other calls must not wait for a slow one.
-// But a refusal takes time too, such as a dial timeout if the owner's machine is down. With a fixed
-// timeout, each of those probes would open the gate.
+// An owner answers only when the call has run, and the other calls must not wait for a slow one. So
+// silence counts as acceptance. But one refusal can be slow by chance, and would then release all
+// calls. So the gate sends another probe at once, and opens only if that is overdue too.
+func (g *gate) probeIsOverdue() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.overdue++
+	if g.overdue >= overdueProbes {
+		g.open(errRetry)
+	}
+	wait.Notify(g.hurry)
+}
+
+// probeTimeout returns the time after which a probe to owner is overdue.
+//
+// Every refusal can be slow, as with a dial timeout if the owner's machine is down. With a fixed
+// timeout, those probes would open the gate again and again.
 func (g *gate) probeTimeout(owner Owner) time.Duration {
 	last := g.lastRefusal()
 	if last.owner.identity() != owner.identity() {
@@ -142,4 +174,5 @@ func (g *gate) setRefusal(last refusal) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.refusal = last
+	g.overdue = 0
 }

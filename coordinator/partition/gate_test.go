@@ -45,9 +45,11 @@ func TestDo_ForwardsDoNotGrowWithWaiters(t *testing.T) {
 		loadErr     error
 		crashes     bool
 		refusalTime time.Duration
+		slowEvery   int64 // one refusal in this many takes 200 ms more
 	}{
 		"loading":         {},
 		"loading far off": {refusalTime: 80 * time.Millisecond},
+		"some are slow":   {slowEvery: 10},
 		"cannot load":     {loadErr: io.EOF},
 		"crashed":         {crashes: true},
 		"dials time out":  {crashes: true, refusalTime: time.Second},
@@ -62,7 +64,9 @@ func TestDo_ForwardsDoNotGrowWithWaiters(t *testing.T) {
 				}
 				var forwards atomic.Int64
 				refuse := func(context.Context, partition.Owner) error {
-					forwards.Add(1)
+					if n := forwards.Add(1); tt.slowEvery > 0 && n%tt.slowEvery == 0 {
+						time.Sleep(200 * time.Millisecond)
+					}
 					time.Sleep(tt.refusalTime)
 					return partition.ErrNotOwner
 				}
@@ -76,9 +80,9 @@ func TestDo_ForwardsDoNotGrowWithWaiters(t *testing.T) {
 				}
 
 				time.Sleep(soon)
-				forwards.Store(0)
+				before := forwards.Load()
 				time.Sleep(period)
-				perSecond := float64(forwards.Load()) / period.Seconds()
+				perSecond := float64(forwards.Load()-before) / period.Seconds()
 				cancel()
 				calls.Wait()
 				require.Positive(f, perSecond)
@@ -86,6 +90,35 @@ func TestDo_ForwardsDoNotGrowWithWaiters(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestDo_ForwardsDoNotGrowWithPartitions(t *testing.T) {
+	run(t, 1, 512, func(f *fixture) {
+		loaded := make(chan struct{})
+		f.loadUntil(loaded, nil)
+		f.join(1)
+		_, router := f.caller(f.count)
+		var forwards, finished atomic.Int64
+		const waiters = 1000
+		for i := range waiters {
+			go func() {
+				defer finished.Add(1)
+				key := fmt.Sprint(i)
+				assert.NoError(f, router.Do(f.Context(), key, doNothing, func(ctx context.Context, _ partition.Owner) error {
+					forwards.Add(1)
+					return f.processes[0].router.DoLocal(ctx, key, doNothing)
+				}))
+			}()
+		}
+
+		time.Sleep(5 * time.Second)
+		forwards.Store(0)
+		time.Sleep(5 * time.Second)
+		require.Less(f, forwards.Load(), int64(5*1000))
+		close(loaded)
+		time.Sleep(maxResumeDelay)
+		require.EqualValues(f, waiters, finished.Load())
+	})
 }
 
 // The calls are slow, so none can wait for the answer to another.
@@ -177,6 +210,21 @@ func TestDo_RefusalDuringOutageDelaysNobody(t *testing.T) {
 	})
 }
 
+func TestDo_LookupOutlastsItsCallers(t *testing.T) {
+	runServing(t, func(f *fixture, _ *process, _ *state) {
+		node, router := f.caller(f.count)
+		f.cluster.Delay(node.ID(), 1, 400*time.Millisecond, 400*time.Millisecond)
+		var err error
+		for range 10 {
+			time.Sleep(time.Second)
+			ctx, cancel := context.WithTimeout(f.Context(), 50*time.Millisecond)
+			err = f.do(ctx, router, "a", doNothing)
+			cancel()
+		}
+		require.NoError(f, err)
+	})
+}
+
 func TestDo_ErrorSaysWhyNobodyServes(t *testing.T) {
 	run(t, 1, 1, func(f *fixture) {
 		f.loadUntil(nil, nil)
@@ -186,7 +234,7 @@ func TestDo_ErrorSaysWhyNobodyServes(t *testing.T) {
 		refuse := func(context.Context, partition.Owner) error {
 			return errors.Join(partition.ErrNotOwner, errors.New("connection refused"))
 		}
-		for router, reason := range map[*partition.Router[*state]]string{remote: "connection refused", owner.router: "has not called Serve"} {
+		for router, reason := range map[*partition.Router[*state]]string{remote: "connection refused", owner.router: "its lease belongs to"} {
 			ctx, cancel := context.WithTimeout(f.Context(), soon)
 			err := router.Do(ctx, "a", doNothing, refuse)
 			cancel()

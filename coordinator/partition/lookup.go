@@ -13,10 +13,10 @@ const (
 	// Bounds of the exponential backoff between lookups while gates stay closed.
 	minLookupInterval = 2 * time.Millisecond
 	maxLookupInterval = 100 * time.Millisecond
-	// listTimeout is how long a list may delay the reads of single keys.
-	listTimeout = 500 * time.Millisecond
-	// lookupTimePerKey is added to maxLookupInterval and listTimeout for each key that is read.
-	lookupTimePerKey = 50 * time.Microsecond
+	// lookupIntervalPerKey is added to maxLookupInterval for each key that a lookup reads.
+	lookupIntervalPerKey = 50 * time.Microsecond
+	// pageTimeout is how long each page of a list may delay the reads of single keys.
+	pageTimeout = 500 * time.Millisecond
 
 	// A lookup reads single keys while that is cheaper than a list, which takes one request for
 	// each group, and one for each further page.
@@ -29,7 +29,7 @@ const (
 func (t *table) runLookups() {
 	backoff := wait.Backoff{Base: minLookupInterval}
 	for {
-		wanted, isIdle := t.wanted()
+		wanted, isIdle := t.nextLookup()
 		if isIdle {
 			select {
 			case <-t.wake:
@@ -40,7 +40,7 @@ func (t *table) runLookups() {
 			}
 		}
 		keys := t.lookUp(wanted)
-		backoff.Limit = maxLookupInterval + time.Duration(keys)*lookupTimePerKey
+		backoff.Limit = maxLookupInterval + time.Duration(keys)*lookupIntervalPerKey
 		select {
 		case <-time.After(backoff.Next()):
 		case <-t.changed:
@@ -51,14 +51,14 @@ func (t *table) runLookups() {
 	}
 }
 
-// wanted returns the closed gates, by partition, except those whose last read has not ended. It
+// nextLookup returns the closed gates, by partition, except those whose last read has not ended. It
 // also reports whether there are no gates at all.
-func (t *table) wanted() (wanted map[int]*gate, isIdle bool) {
+func (t *table) nextLookup() (wanted map[int]*gate, isIdle bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	wanted = map[int]*gate{}
 	for p, g := range t.gates {
-		if g.ctx.Err() == nil && !t.reading[g] {
+		if g.ctx.Err() == nil && !t.reading[p] {
 			wanted[p] = g
 		}
 	}
@@ -83,7 +83,7 @@ func (t *table) lookUp(wanted map[int]*gate) (keys int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for p, g := range wanted {
-		t.reading[g] = true
+		t.reading[p] = true
 		go t.readOne(p, g)
 	}
 	return len(wanted)
@@ -91,7 +91,8 @@ func (t *table) lookUp(wanted map[int]*gate) (keys int) {
 
 // readAll stores the owner of every partition.
 func (t *table) readAll() error {
-	ctx, cancel := context.WithTimeout(t.ctx, listTimeout+time.Duration(t.set.count)*lookupTimePerKey)
+	pages := 1 + t.set.count/keysPerPage
+	ctx, cancel := context.WithTimeout(t.ctx, time.Duration(pages)*pageTimeout)
 	defer cancel()
 	owners, err := t.set.Owners(ctx)
 
@@ -103,9 +104,10 @@ func (t *table) readAll() error {
 	return err
 }
 
-// readOne stores the owner of partition p, unless g opens first.
+// readOne stores the owner of partition p. It goes on if g opens first. Otherwise a router whose
+// callers give up sooner than a read takes would never learn the owner.
 func (t *table) readOne(p int, g *gate) {
-	owner, err := t.set.inspect(g.ctx, p)
+	owner, err := t.set.inspect(t.ctx, p)
 	openIfPermanent(g, err)
 
 	t.mu.Lock()
@@ -113,7 +115,7 @@ func (t *table) readOne(p int, g *gate) {
 	if err == nil {
 		t.setOwner(p, owner)
 	}
-	delete(t.reading, g)
+	delete(t.reading, p)
 }
 
 // openIfPermanent fails the calls that wait at g, if another lookup would fail with err too.

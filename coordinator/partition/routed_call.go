@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -23,15 +24,15 @@ type routedCall[S any] struct {
 
 // run sends the call until it is accepted, and waits at its partition's gate in between.
 func (c *routedCall[S]) run(ctx context.Context) error {
-	closed, err := c.try(ctx, nil)
-	for closed != nil {
-		closed, err = c.retry(ctx, closed)
+	g, err := c.try(ctx, nil)
+	for g != nil {
+		g, err = c.retry(ctx, g)
 	}
 	return err
 }
 
 // retry waits at g, and then tries again. Its results are those of try.
-func (c *routedCall[S]) retry(ctx context.Context, g *gate) (closed *gate, err error) {
+func (c *routedCall[S]) retry(ctx context.Context, g *gate) (waitAt *gate, err error) {
 	c.counters.WaitingForOwner.Add(1)
 	isProbe, err := g.wait(ctx)
 	c.counters.WaitingForOwner.Add(-1)
@@ -39,25 +40,25 @@ func (c *routedCall[S]) retry(ctx context.Context, g *gate) (closed *gate, err e
 	case ctx.Err() != nil:
 		return nil, c.noOwnerErr(ctx, g)
 	case err != nil:
-		return nil, err
+		return nil, fmt.Errorf("partition: look up the owner of %q: %w", c.set.key(c.partition), err)
 	case !isProbe:
 		return c.try(ctx, nil)
 	}
 
 	known, _ := c.table().route(c.partition) // try returns any error
-	unanswered := time.AfterFunc(g.probeTimeout(known.owner), func() { g.open(errRetry) })
-	defer unanswered.Stop()
-	closed, err = c.try(ctx, g)
-	if closed == nil && ctx.Err() == nil { // a probe whose caller has given up proves nothing
-		g.open(errRetry)
+	overdue := time.AfterFunc(g.probeTimeout(known.owner), g.probeIsOverdue)
+	defer overdue.Stop()
+	waitAt, err = c.try(ctx, g)
+	if waitAt == nil && ctx.Err() == nil { // a probe whose caller has given up proves nothing
+		c.table().accept(g)
 	}
-	return closed, err
+	return waitAt, err
 }
 
 // try runs or forwards the call once. If the call has not run and must wait, try returns the gate.
 // Otherwise err is the result of Do. probed is the gate that has chosen the call as a probe, or
 // nil.
-func (c *routedCall[S]) try(ctx context.Context, probed *gate) (closed *gate, err error) {
+func (c *routedCall[S]) try(ctx context.Context, probed *gate) (waitAt *gate, err error) {
 	if s := c.servers[c.partition].Load(); s != nil {
 		if err := s.do(ctx, c.key, c.local); !errors.Is(err, ErrNotOwner) {
 			return nil, err
@@ -81,9 +82,9 @@ func (c *routedCall[S]) try(ctx context.Context, probed *gate) (closed *gate, er
 		return nil, err
 	}
 	c.counters.RepeatedCalls.Add(1)
-	closed = t.closeGate(c.partition)
-	closed.setRefusal(refusal{owner: to.owner, err: err, took: time.Since(began)})
-	return closed, nil
+	waitAt = t.closeGate(c.partition)
+	waitAt.setRefusal(refusal{owner: to.owner, err: err, took: time.Since(began)})
+	return waitAt, nil
 }
 
 // send calls forward, and cancels it if the owner has left the roster and does not answer.
@@ -105,7 +106,10 @@ func (c *routedCall[S]) send(ctx context.Context, to route) error {
 // awaitsServe reports whether owner is this router's own Run, so that forwarding the call would be
 // in vain. That is not so if another router of the same Set serves the partition.
 func (c *routedCall[S]) awaitsServe(owner Owner) bool {
-	if owner.Process != c.table().self || !c.set.running.publishes(owner.Value) {
+	if owner.Process != c.table().self || c.set.running.runs.Load() == 0 {
+		return false
+	}
+	if c.counters.Calls(bridge.RunID{Name: c.set.name, Value: owner.Value}) == 0 {
 		return false
 	}
 	c.adding.Lock()
@@ -125,7 +129,7 @@ func (c *routedCall[S]) noOwnerErr(ctx context.Context, g *gate) error {
 		// The refusal is not wrapped, so that the caller cannot mistake this for ErrNotOwner.
 		return fmt.Errorf("%w; the last forward, to %q, returned: %v", err, last.owner.Value, last.err)
 	case known.owner.Token != 0:
-		return fmt.Errorf("%w; its lease belongs to %q, which has not called Serve on this router", err, known.owner.Value)
+		return fmt.Errorf("%w; its lease belongs to %q", err, known.owner.Value)
 	}
 	return err
 }

@@ -67,9 +67,9 @@ func NewRouter[S any](set *Set) *Router[S] {
 // If forward then fails, Do returns [token.ErrUnknownOutcome].
 //
 // While the partition has no owner or is loading, Do blocks. After a crash, that takes up to one
-// TTL. The calls that have waited go on in any order, within about 100 milliseconds of the load's
-// end. If ctx is done first, the call has not run. The error then matches both the context's error
-// and [ErrNoOwner], and quotes the owner's value and the last refusal.
+// TTL. The calls that have waited go on in any order, normally within about 100 milliseconds of the
+// load's end. If ctx is done first, the call has not run. The error then matches both the context's
+// error and [ErrNoOwner], and quotes the owner's value and the last refusal.
 //
 // Do asks the cluster only if it does not know the owner, so it goes on working during an outage
 // that the leases outlast. If it must ask, it can fail with:

@@ -77,8 +77,8 @@ func (s *Set) Run(ctx context.Context, value string, work func(ctx context.Conte
 	}
 	r.gauges = r.process.Partitions().Add(r.id)
 	defer r.process.Partitions().Remove(r.id)
-	s.running.countRun(r.id.Value, 1)
-	defer s.running.countRun(r.id.Value, -1)
+	s.running.runs.Add(1)
+	defer s.running.runs.Add(-1)
 
 	running, stop := r.process.UntilShutdown(ctx)
 	defer stop()

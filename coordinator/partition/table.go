@@ -4,11 +4,15 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
+
+// fullRateGates is the number of closed gates up to which each probes at its full rate.
+const fullRateGates = 64
 
 // A table is what a router knows of the owners.
 //
@@ -26,8 +30,9 @@ type table struct {
 
 	mu        sync.Mutex
 	owners    map[int]Owner
-	gates     map[int]*gate  // may have opened a moment ago; see closedGate
-	reading   map[*gate]bool // those whose partition's key is being read
+	gates     map[int]*gate // may have opened a moment ago; see closedGate
+	reading   map[int]bool  // the partitions whose keys are being read
+	lastHurry time.Time     // when all gates were last asked to probe
 	roster    map[identity]*rosterEntry
 	rosterErr error // why the roster cannot be used
 }
@@ -43,7 +48,7 @@ func startTable(s *Set) *table {
 		changed: make(chan struct{}, 1),
 		owners:  map[int]Owner{},
 		gates:   map[int]*gate{},
-		reading: map[*gate]bool{},
+		reading: map[int]bool{},
 	}
 	go t.watchRoster()
 	go func() {
@@ -98,7 +103,7 @@ func (t *table) closeGate(p int) *gate {
 	t.gates[p] = g
 	wait.Notify(t.wake)
 	go func() {
-		g.run()
+		g.run(t.slowdown)
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		if t.gates[p] == g {
@@ -108,9 +113,35 @@ func (t *table) closeGate(p int) *gate {
 	return g
 }
 
+// slowdown returns the factor by which the gates stretch their intervals. In an outage of the
+// database, every partition of a large set can have a closed gate. Their probes together must not
+// grow with their number.
+func (t *table) slowdown() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return max(1, len(t.gates)/fullRateGates)
+}
+
+// accept opens g, whose probe was accepted.
+//
+// The other partitions have probably been waiting for the same thing, such as the database. So if
+// their gates have slowed down, they all probe at once, but no more often than at their full rate.
+func (t *table) accept(g *gate) {
+	g.open(errRetry)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.gates) <= fullRateGates || time.Since(t.lastHurry) < maxProbeInterval {
+		return
+	}
+	t.lastHurry = time.Now()
+	for _, other := range t.gates {
+		wait.Notify(other.hurry)
+	}
+}
+
 // setOwner stores the result of a lookup. The caller holds mu.
 //
-// Only another process restarts the backoff of probes and lookups. A new token does not, because
+// Only another process makes the probes and lookups frequent again. A new token does not, because
 // work that keeps failing gets one for each attempt.
 func (t *table) setOwner(p int, owner Owner) {
 	isNew := owner.Token != 0 && owner.identity() != t.owners[p].identity()

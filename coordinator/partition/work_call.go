@@ -3,6 +3,7 @@ package partition
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"time"
 )
@@ -29,6 +30,7 @@ type workCall struct {
 
 // A callFailure is the first failure of a routed call since a load.
 type callFailure struct {
+	key     string
 	err     error
 	isEarly bool // the call began within earlyFailureWindow
 }
@@ -46,8 +48,9 @@ func (w *workCall) succeed() {
 // The cause is not err. Serve returns err, and work passes it on. errors.Is would then compare err
 // with itself, which panics if it contains a map.
 func (w *workCall) fail(key string, began time.Time, err error) {
+	key = strings.Clone(key)
 	isEarly := began.Sub(w.loaded) < earlyFailureWindow
-	w.failure.CompareAndSwap(nil, &callFailure{err: err, isEarly: isEarly})
+	w.failure.CompareAndSwap(nil, &callFailure{key: key, err: err, isEarly: isEarly})
 	w.cancel(errCallFailed)
 	if isEarly { // the retry of a single failure should not wait
 		w.failing.add(key)
