@@ -246,7 +246,8 @@ func TestRunJob_DaylightSavingTime(t *testing.T) {
 	}
 }
 
-// At the offset of Berlin's winter, April begins on March 31. In UTC, every month begins a day early.
+// At the offset of Berlin's winter, April begins on March 31. In UTC, every month begins a day
+// early.
 func TestRunJob_StartInAnotherZone(t *testing.T) {
 	for name, zone := range map[string]*time.Location{"fixed offset": time.FixedZone("", 60*60), "UTC": time.UTC} {
 		t.Run(name, func(t *testing.T) {
