@@ -148,9 +148,6 @@ func (a adminCalls) DescribeLocal() (catalog.Status, bool) {
 // ClusterName implements bridge.Admin.
 func (a adminCalls) ClusterName() string { return a.c.cfg.Cluster }
 
-// Development implements bridge.Admin.
-func (a adminCalls) Development() bool { return a.c.development }
-
 // WaitReconciled implements bridge.Admin.
 func (a adminCalls) WaitReconciled(ctx context.Context, op string, describe func(catalog.Status) string) error {
 	var last catalog.Status

@@ -39,8 +39,6 @@ type Admin interface {
 
 	// ClusterName returns the configured name of the cluster.
 	ClusterName() string
-	// Development reports whether the process is a member in development mode.
-	Development() bool
 	// PolicyMaxTTL returns the MaxTTL of the process's last known policy, or 0 if there is none.
 	PolicyMaxTTL() time.Duration
 	// UnavailableGroups returns all groups that the process cannot reach. Available names only the
