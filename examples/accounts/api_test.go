@@ -160,7 +160,7 @@ func TestDo_OverloadedAccount(t *testing.T) {
 }
 
 func TestRun_RefusesUnreachableAddress(t *testing.T) {
-	for _, address := range []string{":8000", "0.0.0.0:8000", "[::]:8000", "[::ffff:0.0.0.0]:8000", "127.0.0.1:0", "127.0.0.1:"} {
+	for _, address := range []string{":8000", "0.0.0.0:8000", "[::]:8000", "[::ffff:0.0.0.0]:8000", "127.0.0.1:0", "[127.0.0.1]:8000", "127.0.0.1:"} {
 		t.Setenv("API_ADDR", address)
 		require.ErrorContains(t, run(t.Context()), "API_ADDR: the other processes cannot reach", address)
 	}

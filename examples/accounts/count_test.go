@@ -1,12 +1,16 @@
 package main
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/partition"
 	"github.com/palisade-go/palisade/examples/accounts/internal/dbtest"
 	"github.com/palisade-go/palisade/token"
 )
@@ -56,4 +60,19 @@ func TestChangeCount(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestServe_EndsWithOldCount(t *testing.T) {
+	db, _ := dbtest.New(t)
+	s, err := openStore(t.Context(), db, 4)
+	require.NoError(t, err)
+	_, err = db.Exec(`UPDATE layout SET partitions = 2, generation = generation + 1`)
+	require.NoError(t, err)
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+
+	old := newService(locktest.New(t, 1).AddClient().Coordinator(), s)
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	require.ErrorIs(t, old.serve(ctx, listener, listener.Addr().String()), partition.ErrCountMismatch)
 }

@@ -83,8 +83,8 @@ func (l *ledger) apply(ctx context.Context, c call) (int64, error) {
 	return l.write(ctx, c, balance)
 }
 
-// fetch raises the fence of c's account, and returns its balance. Even a read must raise the fence.
-// Otherwise a late write of the previous owner could change the balance that is kept in memory.
+// fetch raises the fence of c's account, and returns its balance. It does so even for a read; see
+// ledger.balances.
 func (l *ledger) fetch(ctx context.Context, c call) (int64, error) {
 	raise := l.store.raiseOrCreate
 	if c.isRead() {

@@ -226,13 +226,13 @@ func TestApply_OverloadedDatabase(t *testing.T) {
 func TestApply_FenceIsTooHigh(t *testing.T) {
 	db, _ := dbtest.New(t)
 	s, _ := startPair(t, db)
-	_, err := db.Exec(`INSERT INTO account VALUES ('ada', 5, 1, $1)`, token.Max)
+	_, err := db.Exec(`INSERT INTO account VALUES ('ada', 5, 7, $1)`, token.Max)
 	require.NoError(t, err)
 	deposit := call{"ada", "1", 1}
 	_, err = ledgerOf(t, s, "ada").apply(t.Context(), deposit)
 	require.ErrorContains(t, err, `account "ada" has a higher fence`)
 
-	_, err = db.Exec(`UPDATE layout SET generation = generation + 1`)
+	_, err = db.Exec(`UPDATE layout SET generation = greatest(generation, (SELECT max(generation) FROM account)) + 1`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusServiceUnavailable, s.do(t.Context(), deposit).status)
 	require.Equal(t, balanceOf(6), s.do(t.Context(), deposit))

@@ -19,6 +19,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/url"
 	"os"
 	"os/signal"
 	"syscall"
@@ -28,6 +29,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/partition"
 )
 
 const (
@@ -70,11 +72,11 @@ func run(ctx context.Context) error {
 	}
 	defer listener.Close()
 
-	url := os.Getenv("DATABASE_URL")
-	if url == "" {
+	databaseURL := os.Getenv("DATABASE_URL")
+	if databaseURL == "" {
 		return errors.New("DATABASE_URL is not set; want a value such as postgres://user:password@host/database")
 	}
-	db, err := sql.Open("pgx", url)
+	db, err := sql.Open("pgx", databaseURL)
 	if err != nil {
 		return fmt.Errorf("DATABASE_URL: %w", err)
 	}
@@ -101,7 +103,8 @@ func listen(address string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	if resolved.IP == nil || resolved.IP.IsUnspecified() || resolved.Port == 0 {
+	_, urlErr := url.Parse("http://" + address)
+	if urlErr != nil || resolved.IP == nil || resolved.IP.IsUnspecified() || resolved.Port == 0 {
 		return nil, fmt.Errorf("the other processes cannot reach %q; want this machine's host and a port, such as 10.0.0.1:8000", address)
 	}
 	return net.Listen("tcp", address)
@@ -116,8 +119,18 @@ func (s *service) serve(ctx context.Context, listener net.Listener, address stri
 	defer server.Close()
 	go func() { cancel(server.Serve(listener)) }()
 
+	// A process with the wrong count must stop. While it is on the roster, Run fails in every
+	// process that starts with the right count.
+	work := func(ctx context.Context, p int, lease *coordinator.Lease) error {
+		err := s.work(ctx, p, lease)
+		if errors.Is(err, partition.ErrCountMismatch) {
+			cancel(err)
+		}
+		return err
+	}
+
 	// 1. Give up the partitions. The server now forwards new requests, and refuses forwarded ones.
-	err := s.set.Run(ctx, address, s.work)
+	err := s.set.Run(ctx, address, work)
 	if ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/palisade-go/palisade/coordinator/partition"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -106,7 +107,8 @@ func (s *store) generation(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	if count != s.count {
-		return 0, fmt.Errorf("the database has %d partitions, but this program has %d", count, s.count)
+		return 0, fmt.Errorf("%w: the database has %d partitions, but this program has %d",
+			partition.ErrCountMismatch, count, s.count)
 	}
 	return generation, nil
 }
@@ -133,7 +135,7 @@ RETURNING cents`
 
 // raise is like raiseOrCreate, but returns sql.ErrNoRows if the account is missing.
 func (s *store) raise(ctx context.Context, f fence, account string) (int64, error) {
-	// The result is NULL if the account exists, but the UPDATE has not matched it.
+	// The result is NULL if the account exists, but the UPDATE has found a higher fence.
 	const statement = `
 WITH raised AS (
 	UPDATE account SET generation = $2, last_fence = $3

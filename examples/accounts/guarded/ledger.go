@@ -32,17 +32,22 @@ const (
 
 // schema creates the tables, given the number of partitions. It takes a lock, because several
 // processes may run it at once.
+//
+// It has no CREATE INDEX, which locks its table even if the index exists. A process that starts
+// would wait for the transaction of a frozen owner, and all other writes would wait behind it.
 const schema = `
 SELECT pg_advisory_xact_lock(hashtext('accounts schema'));
 CREATE TABLE IF NOT EXISTS account (
 	name      text PRIMARY KEY,
 	partition integer NOT NULL,
-	cents     bigint NOT NULL
+	cents     bigint NOT NULL,
+	UNIQUE (partition, name) -- the index for a load
 );
-CREATE INDEX IF NOT EXISTS account_partition ON account (partition);
-CREATE TABLE IF NOT EXISTS layout (partitions integer NOT NULL);
-CREATE UNIQUE INDEX IF NOT EXISTS layout_only_row ON layout ((true));
-INSERT INTO layout VALUES (%d) ON CONFLICT DO NOTHING`
+CREATE TABLE IF NOT EXISTS layout (
+	only_row   boolean PRIMARY KEY DEFAULT true CHECK (only_row),
+	partitions integer NOT NULL
+);
+INSERT INTO layout (partitions) VALUES (%d) ON CONFLICT DO NOTHING`
 
 // refusal is the value of a refused withdrawal's receipt. Other receipts have the new balance.
 const refusal = "refused"
@@ -74,6 +79,7 @@ func Open(ctx context.Context, db *sql.DB, count int) (*Store, error) {
 }
 
 // Work returns the function for Run. It loads a partition, and then serves router's calls on it.
+// If it returns [partition.ErrCountMismatch], end Run, as the parent directory's service does.
 func (s *Store) Work(router *partition.Router[*Ledger]) func(context.Context, int, *coordinator.Lease) error {
 	return func(ctx context.Context, p int, lease *coordinator.Lease) error {
 		l, err := s.load(ctx, p, lease)
@@ -115,7 +121,8 @@ func (s *Store) load(ctx context.Context, p int, lease *coordinator.Lease) (*Led
 		return nil, err
 	}
 	if count != s.count {
-		return nil, fmt.Errorf("the database has %d partitions, but this program has %d", count, s.count)
+		return nil, fmt.Errorf("%w: the database has %d partitions, but this program has %d",
+			partition.ErrCountMismatch, count, s.count)
 	}
 	cents, err := s.readPartition(ctx, p)
 	if err != nil {
@@ -151,7 +158,7 @@ func (l *Ledger) Balance(account string) int64 {
 }
 
 // Add adds cents to an account, and returns its balance afterwards. If a call with the same account
-// and id has already run, Add returns the result of that run. The account must not contain a slash.
+// and id has already run, Add returns the result of that run.
 //
 // It returns [ErrInsufficientFunds] if the balance would be negative, and
 // [token.ErrIdempotencyKeyReused] if id was used for another amount. After any other error, the
@@ -194,8 +201,9 @@ func (l *Ledger) Add(ctx context.Context, account, id string, cents int64) (int6
 }
 
 // idempotencyKey contains the account, because all accounts of a partition share its receipts.
+// The quotes show where the account ends.
 func idempotencyKey(account, id string) token.IdempotencyKey {
-	return token.IdempotencyKey(account + "/" + id)
+	return token.IdempotencyKey(strconv.Quote(account) + id)
 }
 
 // resultOf returns the result of the call that has stored a receipt.

@@ -73,6 +73,8 @@ func TestAdd(t *testing.T) {
 		{"ada", "1", 250, 250, nil},
 		{"ada", "4", 400, 450, nil},
 		{"ada", "2", -300, 0, ErrInsufficientFunds}, // although the account has enough by now
+		{"a", "b/1", 5, 5, nil},
+		{"a/b", "1", 6, 6, nil},
 	} {
 		balance, used, err := o.add(t.Context(), test.account, test.id, test.cents)
 		require.ErrorIs(t, err, test.err, test)
@@ -80,6 +82,22 @@ func TestAdd(t *testing.T) {
 		require.True(t, loaded == nil || loaded == used, "%v made the partition load again", test)
 		loaded = used
 	}
+}
+
+func TestOpen_DoesNotWaitForFrozenOwner(t *testing.T) {
+	db, _ := dbtest.New(t)
+	_, err := Open(t.Context(), db, 1)
+	require.NoError(t, err)
+	frozen, err := db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	defer func() { _ = frozen.Rollback() }()
+	_, err = frozen.ExecContext(t.Context(), `INSERT INTO account VALUES ('ada', 0, 1)`)
+	require.NoError(t, err)
+
+	ctx, cancel := context.WithTimeout(t.Context(), idleTimeout)
+	defer cancel()
+	_, err = Open(ctx, db, 1)
+	require.NoError(t, err)
 }
 
 func TestChangeCount(t *testing.T) {
@@ -112,7 +130,16 @@ func TestChangeCount(t *testing.T) {
 				})
 			}
 			require.ErrorContains(t, load(newCount), "the database has", "a rolling update must not change the count")
-			require.NoError(t, old.store.ChangeCount(ctx, c, setName, newCount))
+
+			// A change to another count fails at its end. The next one must not depend on that, nor
+			// on the count with which its store was opened.
+			const refusedCount = 64
+			_, err := db.ExecContext(ctx, fmt.Sprintf(`ALTER TABLE layout ADD CHECK (partitions <> %d)`, refusedCount))
+			require.NoError(t, err)
+			require.Error(t, old.store.ChangeCount(ctx, c, setName, refusedCount))
+			s, err := Open(ctx, db, newCount)
+			require.NoError(t, err)
+			require.NoError(t, s.ChangeCount(ctx, c, setName, newCount))
 			require.ErrorContains(t, load(oldCount), "the database has", "a process that resumes must not load")
 
 			for account, l := range paused {
