@@ -124,12 +124,15 @@ func (c *routedCall[S]) noOwnerErr(ctx context.Context, g *gate) error {
 	cause := errors.Join(ctx.Err(), c.set.c.Available())
 	err := fmt.Errorf("%w serves %q: %w", ErrNoOwner, c.set.key(c.partition), cause)
 	known, _ := c.table().route(c.partition)
-	switch last := g.lastRefusal(); {
+	last := g.lastRefusal()
+	const hint = "may be loading the partition, or failing to: see its log"
+	switch {
 	case last.err != nil:
 		// The refusal is not wrapped, so that the caller cannot mistake this for ErrNotOwner.
-		return fmt.Errorf("%w; the last forward, to %q, returned: %v", err, last.owner.Value, last.err)
+		return fmt.Errorf("%w; the last forward returned: %v; the owner %q may be unreachable at that address, or %s",
+			err, last.err, last.owner.Value, hint)
 	case known.owner.Token != 0:
-		return fmt.Errorf("%w; its lease belongs to %q", err, known.owner.Value)
+		return fmt.Errorf("%w; its lease belongs to %q, which %s", err, known.owner.Value, hint)
 	}
 	return err
 }
