@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -32,6 +33,9 @@ func (c *cluster) requireFastFailover(dead *peer) {
 	for group, term := range terms {
 		for _, p := range c.running() {
 			p.read(group)
+			// Dragonboat reports the election on another goroutine, which the read can overtake.
+			// Wait lets that goroutine finish, and does not advance the clock.
+			synctest.Wait()
 			require.Equal(c.t, term, p.node.Leader(group).Term)
 		}
 	}
