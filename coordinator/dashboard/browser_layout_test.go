@@ -57,31 +57,34 @@ func TestBrowser_NeverCutsToken(t *testing.T) {
 		coordinator.WithMetadata(strings.Repeat("m", 40)),
 	}, uuidKey)
 	s.enqueue(pod, 1, uuidKey)
+	s.fill(maxHits) // so that Locks also scrolls down
 	lost := &coordinator.StateEvent{RequestMeta: requestMeta(1), At: time.Now(), To: coordinator.StateLost}
 	lost.Token = 31644104178450
 	s.dashboard.Observe(lost)
 
-	// The script scrolls each table with tokens sideways. It reports "whole" if the first token
-	// can be seen, and is never seen in part.
+	// The script scrolls each table with tokens sideways, at its first and at its last row. It
+	// reports "whole" if that row's token can be seen, and is never seen in part.
 	const script = `
 		const results = [];
 		for (const heading of document.querySelectorAll("thead th")) {
 			if (heading.textContent !== "Fencing token") continue;
 			const box = heading.closest(".scroll");
-			const cell = box.querySelector("tbody tr").cells[heading.cellIndex];
-			const seen = new Set();
-			box.scrollIntoView({ block: "center" });
-			for (let left = 0; left < box.scrollWidth; left += 5) {
-				box.scrollLeft = left;
-				seen.add(charsInView(cell).map((c) => c.char).join(""));
+			for (const row of box.querySelectorAll("tbody tr:is(:first-child, :last-child)")) {
+				const cell = row.cells[heading.cellIndex];
+				const seen = new Set();
+				row.scrollIntoView({ block: "center" });
+				for (let left = 0; left < box.scrollWidth; left += 5) {
+					box.scrollLeft = left;
+					seen.add(charsInView(cell).map((c) => c.char).join(""));
+				}
+				seen.delete("");
+				results.push([...seen].join("|") === cell.textContent ? "whole" : [...seen].join("|"));
 			}
-			seen.delete("");
-			results.push([...seen].join("|") === cell.textContent ? "whole" : [...seen].join("|"));
 		}
 		report(results.join(" "));`
 	for _, width := range []int{phoneWidth, 800, desktopWidth} {
-		for _, path := range []string{"", "key?key=" + uuidKey} {
-			assert.Equal(t, "whole whole", s.reportedAtWidth(t, width, path, script), "%q at %d px", path, width)
+		for path, want := range map[string]string{"": "whole whole whole", "key?key=" + uuidKey: "whole whole"} {
+			assert.Equal(t, want, s.reportedAtWidth(t, width, path, script), "%q at %d px", path, width)
 		}
 	}
 }
