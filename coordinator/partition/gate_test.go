@@ -121,6 +121,37 @@ func TestDo_ForwardsDoNotGrowWithPartitions(t *testing.T) {
 	})
 }
 
+// The loads end one after another, as behind a semaphore, so most first probes come too early.
+func TestDo_LargeSetResumesAfterEachLoad(t *testing.T) {
+	const loadInterval = 200 * time.Microsecond
+	run(t, 1, 1024, func(f *fixture) {
+		databaseUp := make(chan struct{})
+		var loads atomic.Int64
+		f.load = func(context.Context, *coordinator.Lease) (*state, error) {
+			<-databaseUp
+			time.Sleep(time.Duration(loads.Add(1)) * loadInterval)
+			return new(state), nil
+		}
+		f.join(1)
+		_, router := f.caller(f.count)
+		const waiters = 2000
+		var finished atomic.Int64
+		var calls sync.WaitGroup
+		defer calls.Wait()
+		for i := range waiters {
+			calls.Go(func() {
+				defer finished.Add(1)
+				assert.NoError(f, f.do(f.Context(), router, fmt.Sprint(i), doNothing))
+			})
+		}
+
+		time.Sleep(10 * time.Second)
+		close(databaseUp)
+		time.Sleep(time.Duration(f.count)*loadInterval + maxResumeDelay)
+		require.EqualValues(f, waiters, finished.Load())
+	})
+}
+
 // The calls are slow, so none can wait for the answer to another.
 func TestDo_WaitersGoOnAfterLoad(t *testing.T) {
 	run(t, 1, 1, func(f *fixture) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"sync"
-	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
@@ -22,17 +21,17 @@ const fullRateGates = 64
 // its address may drop packets or belong to another program. So the table watches the roster, and
 // knows only the owners that are on it.
 type table struct {
-	set     *Set
-	self    coordinator.Process
-	ctx     context.Context // ends at Shutdown
-	wake    chan struct{}   // a gate has closed
-	changed chan struct{}   // the roster has changed, or a gate's partition has another owner
+	set      *Set
+	self     coordinator.Process
+	ctx      context.Context // ends at Shutdown
+	wake     chan struct{}   // a gate has closed
+	changed  chan struct{}   // the roster has changed, or a gate's partition has another owner
+	accepted chan struct{}   // a probe was accepted
 
 	mu        sync.Mutex
 	owners    map[int]Owner
 	gates     map[int]*gate // may have opened a moment ago; see closedGate
 	reading   map[int]bool  // the partitions whose keys are being read
-	lastHurry time.Time     // when all gates were last asked to probe
 	roster    map[identity]*rosterEntry
 	rosterErr error // why the roster cannot be used
 }
@@ -41,16 +40,18 @@ type table struct {
 func startTable(s *Set) *table {
 	ctx, stop := bridge.AdminOf(s.c).UntilShutdown(context.Background())
 	t := &table{
-		set:     s,
-		self:    s.self(),
-		ctx:     ctx,
-		wake:    make(chan struct{}, 1),
-		changed: make(chan struct{}, 1),
-		owners:  map[int]Owner{},
-		gates:   map[int]*gate{},
-		reading: map[int]bool{},
+		set:      s,
+		self:     s.self(),
+		ctx:      ctx,
+		wake:     make(chan struct{}, 1),
+		changed:  make(chan struct{}, 1),
+		accepted: make(chan struct{}, 1),
+		owners:   map[int]Owner{},
+		gates:    map[int]*gate{},
+		reading:  map[int]bool{},
 	}
 	go t.watchRoster()
+	go t.hurryGates()
 	go func() {
 		defer stop()
 		t.runLookups()
@@ -123,19 +124,30 @@ func (t *table) slowdown() int {
 }
 
 // accept opens g, whose probe was accepted.
-//
-// The other partitions have probably been waiting for the same thing, such as the database. So if
-// their gates have slowed down, they all probe at once, but no more often than at their full rate.
 func (t *table) accept(g *gate) {
 	g.open(errRetry)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if len(t.gates) <= fullRateGates || time.Since(t.lastHurry) < maxProbeInterval {
-		return
-	}
-	t.lastHurry = time.Now()
-	for _, other := range t.gates {
-		wait.Notify(other.hurry)
+	wait.Notify(t.accepted)
+}
+
+// hurryGates makes all gates probe at once when a probe was accepted, because their partitions have
+// probably been waiting for the same thing, such as the database.
+//
+// It does so at most once in maxProbeInterval. An acceptance within that time counts at its end,
+// and so does one that leaves few gates closed. Otherwise a gate whose partition was still loading
+// at the first round would wait for its whole stretched interval.
+func (t *table) hurryGates() {
+	for {
+		select {
+		case <-t.accepted:
+		case <-t.ctx.Done():
+			return
+		}
+		t.mu.Lock()
+		for _, g := range t.gates {
+			wait.Notify(g.hurry)
+		}
+		t.mu.Unlock()
+		wait.Sleep(t.ctx, maxProbeInterval)
 	}
 }
 
