@@ -117,6 +117,30 @@ func TestDo_WaitingCallsShareLookups(t *testing.T) {
 	})
 }
 
+// Work that keeps failing releases its lease before each attempt, so a list of a large set nearly
+// always finds some partition without an owner.
+func TestDo_FailingLoadsCauseNoMoreLookups(t *testing.T) {
+	const (
+		latency = 2 * time.Millisecond
+		period  = 5 * time.Second
+	)
+	run(t, 1, 512, func(f *fixture) {
+		f.loadUntil(nil, io.EOF)
+		f.join(1)
+		f.cluster.Delay(f.processes[0].ID(), 1, latency, latency)
+		time.Sleep(period)
+		node, router := f.caller(f.count)
+		ctx, cancel := context.WithCancel(f.Context())
+		defer cancel()
+		for i := range 1000 {
+			go func() { _ = f.do(ctx, router, fmt.Sprint(i), doNothing) }()
+		}
+
+		time.Sleep(period)
+		require.Less(f, f.messages(node, period), uint64(500))
+	})
+}
+
 // A list of all owners fails while any group is down.
 func TestDo_OtherGroupIsDown(t *testing.T) {
 	twoGroups := locktest.WithConfig(func(_ int, cfg *member.Config) {

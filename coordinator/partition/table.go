@@ -61,7 +61,7 @@ func startTable(s *Set) *table {
 
 // A route is what a table knows of one partition.
 type route struct {
-	owner Owner        // zero if none is known, or if it has left the roster
+	owner Owner        // its token is zero if none is known, or if it has left the roster
 	entry *rosterEntry // of owner
 	gate  *gate        // nil unless it is closed
 }
@@ -154,9 +154,14 @@ func (t *table) hurryGates() {
 // setOwner stores the result of a lookup. The caller holds mu.
 //
 // Only another process makes the probes and lookups frequent again. A new token does not, because
-// work that keeps failing gets one for each attempt.
+// work that keeps failing gets one for each attempt. Its key is free between two attempts, so a
+// partition without an owner keeps the identity of its last one, with a zero token.
 func (t *table) setOwner(p int, owner Owner) {
-	isNew := owner.Token != 0 && owner.identity() != t.owners[p].identity()
+	last := t.owners[p]
+	if owner.Token == 0 {
+		owner = Owner{Value: last.Value, Process: last.Process}
+	}
+	isNew := owner.identity() != last.identity()
 	t.owners[p] = owner
 	if g := t.closedGate(p); g != nil && isNew {
 		wait.Notify(g.changed)
