@@ -20,6 +20,8 @@ const (
 	minProbeTimeout = 10 * time.Millisecond
 	// overdueProbes is how many probes in a row must be overdue for the gate to open.
 	overdueProbes = 2
+	// Each refusal shortens gate.slowProbe by one part in slowProbeDecay.
+	slowProbeDecay = 16
 )
 
 // errRetry is the cause with which a gate opens if its calls should be sent again.
@@ -48,10 +50,11 @@ type gate struct {
 	// hurry asks for a probe at once.
 	hurry chan struct{}
 
-	mu      sync.Mutex
-	waiters map[chan struct{}]bool // a waiter's channel is closed when it is to probe
-	refusal refusal                // the last one, or zero
-	overdue int                    // probes since that refusal
+	mu        sync.Mutex
+	waiters   map[chan struct{}]bool // a waiter's channel is closed when it is to probe
+	refusal   refusal                // the last one, or zero
+	overdue   int                    // probes since that refusal
+	slowProbe time.Duration          // the longest time of a recent refused probe
 }
 
 // A refusal is an answer of forward that matches ErrNotOwner.
@@ -157,11 +160,12 @@ func (g *gate) probeIsOverdue() {
 // Every refusal can be slow, as with a dial timeout if the owner's machine is down. With a fixed
 // timeout, those probes would open the gate again and again.
 func (g *gate) probeTimeout(owner Owner) time.Duration {
-	last := g.lastRefusal()
-	if last.owner.identity() != owner.identity() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.refusal.owner.identity() != owner.identity() {
 		return minProbeTimeout
 	}
-	return minProbeTimeout + 2*last.took
+	return minProbeTimeout + 2*max(g.refusal.took, g.slowProbe)
 }
 
 func (g *gate) lastRefusal() refusal {
@@ -170,9 +174,22 @@ func (g *gate) lastRefusal() refusal {
 	return g.refusal
 }
 
-func (g *gate) setRefusal(last refusal) {
+// setRefusal records a refusal. isProbe reports whether this gate has chosen the call.
+//
+// The times of refusals vary. If only the last one set the probes' timeout, one quick refusal would
+// make the next two ordinary ones overdue, and they would release all calls. So the gate also keeps
+// the time of a slow probe, and shortens it with each later refusal. It does not keep the time of
+// any other call, which may have waited long for its key.
+func (g *gate) setRefusal(last refusal, isProbe bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if last.owner.identity() != g.refusal.owner.identity() {
+		g.slowProbe = 0
+	}
+	g.slowProbe -= g.slowProbe / slowProbeDecay
+	if isProbe {
+		g.slowProbe = max(g.slowProbe, last.took)
+	}
 	g.refusal = last
 	g.overdue = 0
 }

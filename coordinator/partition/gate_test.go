@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -39,17 +40,19 @@ func (f *fixture) loadUntil(done <-chan struct{}, err error) {
 func TestDo_ForwardsDoNotGrowWithWaiters(t *testing.T) {
 	const (
 		waiters = 2000
-		period  = 5 * time.Second
+		period  = 10 * time.Second
 	)
 	for name, tt := range map[string]struct {
 		loadErr     error
 		crashes     bool
 		refusalTime time.Duration
-		slowEvery   int64 // one refusal in this many takes 200 ms more
+		slowEvery   int64         // one refusal in this many takes 200 ms more
+		jitter      time.Duration // each refusal takes up to this much more
 	}{
 		"loading":         {},
 		"loading far off": {refusalTime: 80 * time.Millisecond},
 		"some are slow":   {slowEvery: 10},
+		"times vary":      {jitter: 100 * time.Millisecond},
 		"cannot load":     {loadErr: io.EOF},
 		"crashed":         {crashes: true},
 		"dials time out":  {crashes: true, refusalTime: time.Second},
@@ -68,6 +71,9 @@ func TestDo_ForwardsDoNotGrowWithWaiters(t *testing.T) {
 						time.Sleep(200 * time.Millisecond)
 					}
 					time.Sleep(tt.refusalTime)
+					if tt.jitter > 0 {
+						time.Sleep(rand.N(tt.jitter))
+					}
 					return partition.ErrNotOwner
 				}
 				_, router := f.caller(f.count)

@@ -83,7 +83,7 @@ func (c *routedCall[S]) try(ctx context.Context, probed *gate) (waitAt *gate, er
 	}
 	c.counters.RepeatedCalls.Add(1)
 	waitAt = t.closeGate(c.partition)
-	waitAt.setRefusal(refusal{owner: to.owner, err: err, took: time.Since(began)})
+	waitAt.setRefusal(refusal{owner: to.owner, err: err, took: time.Since(began)}, waitAt == probed)
 	return waitAt, nil
 }
 
