@@ -100,7 +100,8 @@ func (r *Router[S]) Do(
 // If local returns an error or panics, memory may differ from what is stored. No further call then
 // starts on that state, and the partition loads again. A panic continues. To return an error
 // without that, use [Unchanged]. If a call fails within 5 seconds of a load, the calls for its key
-// wait for about half a second after the next load, so that other keys are served meanwhile.
+// wait for about half a second after the next load, so that other keys are served meanwhile. They
+// wait longer if other keys keep failing too.
 //
 // If the lease is lost during the call, DoLocal returns the lease's error even if local returns
 // nil. The error of a call that has run never matches ErrNotOwner or [ErrNoOwner].

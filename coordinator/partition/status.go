@@ -29,7 +29,9 @@ type ProcessStatus struct {
 	Count   int    // as passed to New, or 0 for leases that were taken without this package
 
 	// Starts is the number of leases on the roster. It is 0 if the process has left, and above 1 if
-	// it has restarted within a TTL, or if another one has the same name and value.
+	// another one has the same name and value. A process that restarts after a crash normally waits
+	// for its old lease to expire before it joins. Only if it runs the set alone does it join at
+	// once, and then counts twice for up to one TTL.
 	Starts int
 	// Share is the number of partitions that those starts should own.
 	Share int
@@ -39,7 +41,7 @@ type ProcessStatus struct {
 
 // Describe returns the status of the set with the given name, for a tool that does not know its
 // count. A program that has the [Set] should use [Set.Owners]. The status shows who holds the
-// leases, and not whether their work succeeds.
+// leases, and not whether their work succeeds. A crashed process stays an owner for up to one TTL.
 //
 // Describe reads and fails like [coordinator.Coordinator.List], so it needs a quorum in every
 // group, and the result is not a snapshot of one moment. It returns [coordinator.ErrInvalid] if
