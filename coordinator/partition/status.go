@@ -30,8 +30,8 @@ type ProcessStatus struct {
 
 	// Starts is the number of leases on the roster. It is 0 if the process has left, and above 1 if
 	// another one has the same name and value. A process that restarts after a crash normally waits
-	// for its old lease to expire before it joins. Only if it runs the set alone does it join at
-	// once, and then counts twice for up to one TTL.
+	// for its old lease to expire before it joins. If it runs the set alone, it joins at once, and
+	// then counts twice for up to one TTL.
 	Starts int
 	// Share is the number of partitions that those starts should own.
 	Share int

@@ -132,9 +132,9 @@ func (t *table) accept(g *gate) {
 // hurryGates makes all gates probe at once when a probe was accepted, because their partitions have
 // probably been waiting for the same thing, such as the database.
 //
-// It does so at most once in maxProbeInterval. An acceptance within that time counts at its end,
-// and so does one that leaves few gates closed. Otherwise a gate whose partition was still loading
-// at the first round would wait for its whole stretched interval.
+// It does so at most once in maxProbeInterval. An acceptance within that time counts at its end.
+// Otherwise a gate whose partition was still loading at the first round would wait for its whole
+// stretched interval.
 func (t *table) hurryGates() {
 	for {
 		select {
