@@ -7,8 +7,10 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -17,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/partition"
 	"github.com/palisade-go/palisade/examples/accounts/internal/dbtest"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -124,6 +127,28 @@ func TestForward_RepeatsOnlyWhatHasNotRun(t *testing.T) {
 	_, err = s.forward(t.Context(), address, deposit)
 	require.Error(t, err)
 	require.NotErrorIs(t, err, partition.ErrNotOwner)
+}
+
+func TestForward_ServerOutlastsUnusedConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const address = "owner:8000"
+		const margin = time.Second
+		network := memnet.New(1)
+		listener, err := network.Host(address).Listen(t.Context(), "")
+		require.NoError(t, err)
+		s := newService(nil, &store{count: 1})
+		server := s.newServer()
+		defer server.Close()
+		go func() { _ = server.Serve(listener) }() // returns at Close
+		conn, err := network.Host("sender").Dial(t.Context(), address)
+		require.NoError(t, err)
+		defer conn.Close()
+
+		inPool := s.client.Transport.(*http.Transport).IdleConnTimeout
+		require.NoError(t, conn.SetReadDeadline(time.Now().Add(inPool+margin)))
+		_, err = conn.Read(make([]byte, 1))
+		require.ErrorIs(t, err, os.ErrDeadlineExceeded, "the server has closed a connection that forward may still use")
+	})
 }
 
 func TestForward_FailureIsNot503(t *testing.T) {

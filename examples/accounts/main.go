@@ -39,6 +39,8 @@ const (
 
 	// readTimeout limits the time to receive a request.
 	readTimeout = 5 * time.Second
+	// idleTimeout limits the time between two requests on one connection.
+	idleTimeout = 2 * time.Minute
 	// routeTimeout limits the wait for an owner, and for its answer. It exceeds the TTL, to outlast
 	// an owner's crash.
 	routeTimeout = 20 * time.Second
@@ -110,12 +112,17 @@ func listen(address string) (net.Listener, error) {
 	return net.Listen("tcp", address)
 }
 
+// newServer returns the server for the calls of clients, and for those of the other processes.
+func (s *service) newServer() *http.Server {
+	return &http.Server{Handler: s.handler(), ReadTimeout: readTimeout, IdleTimeout: idleTimeout}
+}
+
 // serve owns partitions and answers requests until ctx is done. It then stops in an order that
 // fails no request.
 func (s *service) serve(ctx context.Context, listener net.Listener, address string) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	server := &http.Server{Handler: s.handler(), ReadTimeout: readTimeout, IdleTimeout: 2 * idleConnTimeout}
+	server := s.newServer()
 	defer server.Close()
 	go func() { cancel(server.Serve(listener)) }()
 

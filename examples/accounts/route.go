@@ -17,8 +17,11 @@ import (
 
 const (
 	dialTimeout = time.Second
-	// idleConnTimeout is shorter than the server's, which could close a connection under a call.
-	idleConnTimeout = time.Minute
+	// idleConnTimeout makes this process close an idle connection before the server does, which
+	// could fail a call that has just been sent on it. In a burst of calls, the transport dials
+	// connections that it then does not need. The server closes those after readTimeout, because
+	// idleTimeout applies only after a connection's first request.
+	idleConnTimeout = readTimeout / 2
 	maxIdleConns    = 256 // to each process
 )
 
