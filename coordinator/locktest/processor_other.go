@@ -1,5 +1,0 @@
-//go:build !race || go1.27
-
-package locktest
-
-const bubbleNeedsOneProcessor = false
