@@ -160,8 +160,7 @@ func ExampleCoordinator_TryAcquire() {
 
 	_, err = c.TryAcquire(ctx, "nightly")
 	fmt.Println("locked:", errors.Is(err, coordinator.ErrLocked))
-	var locked *coordinator.LockedError
-	if errors.As(err, &locked) {
+	if locked, ok := errors.AsType[*coordinator.LockedError](err); ok {
 		for _, holder := range locked.Holders {
 			fmt.Printf("%s is held for: %s\n", holder.Key, holder.Metadata)
 		}
@@ -717,8 +716,7 @@ func ExampleCoordinator_Revoke() {
 	}
 
 	<-lease.Done()
-	var revoked *coordinator.RevokedError
-	if errors.As(lease.Err(), &revoked) {
+	if revoked, ok := errors.AsType[*coordinator.RevokedError](lease.Err()); ok {
 		fmt.Println("revoked:", revoked.Reason)
 	}
 	// Output:

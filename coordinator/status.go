@@ -276,8 +276,7 @@ func (c *Coordinator) health() protocol.Health {
 		if errors.As(p.Err, &outage) && !connected {
 			health.Outage = catalog.Diagnosis(outage)
 		}
-		var rejected *netstream.RejectedError
-		if errors.As(p.Err, &rejected) {
+		if rejected, ok := errors.AsType[*netstream.RejectedError](p.Err); ok {
 			health.Peers[i].Err = c.peerRejectedError(rejected)
 		}
 	}

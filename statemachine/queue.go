@@ -3,6 +3,7 @@ package statemachine
 import (
 	"cmp"
 	"container/heap"
+	"maps"
 )
 
 // queueEntry links one claim of a request into its key's queue. A queue consists
@@ -253,9 +254,7 @@ func (t *table[K, V]) remove(k K) {
 // rebuild releases the memory of the entries that were removed.
 func (t *table[K, V]) rebuild() {
 	rebuilt := make(map[K]V, len(t.entries))
-	for k, v := range t.entries {
-		rebuilt[k] = v
-	}
+	maps.Copy(rebuilt, t.entries)
 	t.entries = rebuilt
 	t.peak = len(rebuilt)
 }

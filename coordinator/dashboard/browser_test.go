@@ -48,7 +48,7 @@ func browse(t *testing.T, flags ...string) (stdout, console string) {
 	var out, log bytes.Buffer
 	command.Stdout, command.Stderr = &out, &log
 	require.NoError(t, command.Run(), log.String())
-	for _, line := range strings.Split(log.String(), "\n") {
+	for line := range strings.SplitSeq(log.String(), "\n") {
 		if strings.Contains(line, "CONSOLE") {
 			console += line + "\n"
 		}

@@ -58,7 +58,7 @@ func (l *leakDetector) stacks() string {
 	}
 	label := fmt.Sprintf("%q:%q", leakLabel, l.label)
 	var found []string
-	for _, stack := range strings.Split(profile.String(), "\n\n") {
+	for stack := range strings.SplitSeq(profile.String(), "\n\n") {
 		if strings.Contains(stack, label) {
 			found = append(found, stack)
 		}

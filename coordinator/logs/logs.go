@@ -305,16 +305,13 @@ func redactError(err error) string {
 			parts = append(parts, known.Error())
 		}
 	}
-	var rejected *protocol.PeerRejectedError
-	if errors.As(err, &rejected) {
+	if rejected, ok := errors.AsType[*protocol.PeerRejectedError](err); ok {
 		parts = append(parts, rejected.Error())
 	}
-	var space *protocol.DiskSpaceError
-	if errors.As(err, &space) {
+	if space, ok := errors.AsType[*protocol.DiskSpaceError](err); ok {
 		parts = append(parts, space.Error())
 	}
-	var stale *token.StaleError
-	if errors.As(err, &stale) {
+	if stale, ok := errors.AsType[*token.StaleError](err); ok {
 		parts = append(parts, fmt.Sprintf("highest accepted is %v", stale.Highest))
 	}
 	return strings.Join(parts, "; ")

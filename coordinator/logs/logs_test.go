@@ -242,7 +242,7 @@ func TestObserver_HealthyNodeIsQuiet(t *testing.T) {
 			require.NoError(t, lease.Release(ctx))
 		}
 		c.Node(1).Close() // flushes pending events
-		for _, line := range strings.Split(strings.TrimSpace(lines.String()), "\n") {
+		for line := range strings.SplitSeq(strings.TrimSpace(lines.String()), "\n") {
 			require.Contains(t, line, "leader elected")
 		}
 	})

@@ -44,8 +44,8 @@ func patterns(mux *http.ServeMux) (found []string) {
 				found = append(found, v.FieldByName("str").String())
 				return
 			}
-			for i := range v.NumField() {
-				walk(v.Field(i))
+			for _, field := range v.Fields() {
+				walk(field)
 			}
 		}
 	}

@@ -214,8 +214,7 @@ func (e *MismatchError) Error() string { return (*datadir.MismatchError)(e).Erro
 
 // exposeMismatch lets errors.As find a *MismatchError in an error of package datadir.
 func exposeMismatch(err error) error {
-	var mismatch *datadir.MismatchError
-	if errors.As(err, &mismatch) {
+	if mismatch, ok := errors.AsType[*datadir.MismatchError](err); ok {
 		return mismatchErrors{err, (*MismatchError)(mismatch)}
 	}
 	return err

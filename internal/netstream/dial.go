@@ -199,8 +199,7 @@ func (d *dial) failure(ctx context.Context) error {
 	var texts []string
 	class := ErrUnreachable
 	for _, err := range d.failures {
-		var rejected *RejectedError
-		if errors.As(err, &rejected) {
+		if rejected, ok := errors.AsType[*RejectedError](err); ok {
 			return rejected
 		}
 		if errors.Is(err, osutil.ErrConnRefused) {

@@ -54,8 +54,7 @@ func Example() {
 	fmt.Printf("%s: %s; %s\n", stream.Peer(), reply, frame)
 
 	_, _, err = client.Dial(ctx, address.String(), "other", nil)
-	var rejected *netstream.RejectedError
-	if errors.As(err, &rejected) {
+	if rejected, ok := errors.AsType[*netstream.RejectedError](err); ok {
 		fmt.Println("rejected:", rejected.Reason)
 	}
 	// Output:

@@ -56,8 +56,8 @@ func referencedBytes(v reflect.Value) int {
 			total = int(v.Elem().Type().Size()) + referencedBytes(v.Elem())
 		}
 	case reflect.Struct:
-		for i := range v.NumField() {
-			if field := v.Field(i); field.CanInterface() {
+		for _, field := range v.Fields() {
+			if field.CanInterface() {
 				total += referencedBytes(field)
 			}
 		}

@@ -12,8 +12,8 @@ func fill(v reflect.Value) reflect.Value {
 	create := func(t reflect.Type) reflect.Value { return fill(reflect.New(t).Elem()) }
 	switch t := v.Type(); t.Kind() {
 	case reflect.Struct:
-		for i := range v.NumField() {
-			fill(v.Field(i))
+		for _, field := range v.Fields() {
+			fill(field)
 		}
 	case reflect.Pointer:
 		v.Set(create(t.Elem()).Addr())

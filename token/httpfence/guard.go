@@ -278,8 +278,7 @@ func (g *Guard) checkToken(ctx context.Context, w token.Write) (saved bool, err 
 		return false, unavailable(ctx, err)
 	}
 	if err := w.CheckFence(highest); err != nil {
-		var stale *token.StaleError
-		if errors.As(err, &stale) {
+		if stale, ok := errors.AsType[*token.StaleError](err); ok {
 			stale.Pruned = !found
 		}
 		return false, err

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -95,9 +96,7 @@ func (c call) request(ctx context.Context, base string) *http.Request {
 	if err != nil {
 		panic(err)
 	}
-	for name, values := range c.header {
-		req.Header[name] = values
-	}
+	maps.Copy(req.Header, c.header)
 	if c.token != 0 {
 		req.Header.Set(httpfence.TokenHeader, c.token.String())
 	}

@@ -182,8 +182,7 @@ func FuzzProblem(f *testing.F) {
 		}
 		require.Equal(t, ProblemBase+p.kind.name, p.Type)
 		require.NotNil(t, p.Unwrap())
-		var stale *token.StaleError
-		if errors.As(p, &stale) {
+		if stale, ok := errors.AsType[*token.StaleError](p); ok {
 			require.True(t, stale.Given.Valid() && stale.Highest.Valid())
 		}
 		_ = p.Error()

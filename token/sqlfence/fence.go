@@ -174,8 +174,7 @@ func loadFence(ctx context.Context, db database, c Conn, resource string) (fence
 
 func (f fence) check(w token.Write) error {
 	err := w.CheckFence(f.highest)
-	var stale *token.StaleError
-	if errors.As(err, &stale) {
+	if stale, ok := errors.AsType[*token.StaleError](err); ok {
 		stale.Pruned = f.isFloor
 	}
 	return err

@@ -120,7 +120,7 @@ func (g *Guard[Tx]) schemaIsCurrent(ctx context.Context, c Conn) (bool, error) {
 // schema files use semicolons only to end statements.
 func statements(schema string) []string {
 	var list []string
-	for _, statement := range strings.Split(schema, ";\n") {
+	for statement := range strings.SplitSeq(schema, ";\n") {
 		if strings.TrimSpace(statement) != "" {
 			list = append(list, statement)
 		}

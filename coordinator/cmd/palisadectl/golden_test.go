@@ -57,8 +57,7 @@ func jsonFields(path string, typ reflect.Type) (fields []string) {
 	case reflect.String, reflect.Bool:
 		return []string{path + " " + typ.Kind().String()}
 	case reflect.Struct:
-		for i := range typ.NumField() {
-			field := typ.Field(i)
+		for field := range typ.Fields() {
 			name, options, _ := strings.Cut(field.Tag.Get("json"), ",")
 			switch {
 			case field.Anonymous && name == "":

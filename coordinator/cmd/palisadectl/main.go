@@ -153,8 +153,7 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) *exit
 	if !c.parsed {
 		exit.code = exitUsage
 	}
-	var failure *coordinator.Error
-	if errors.As(err, &failure) {
+	if failure, ok := errors.AsType[*coordinator.Error](err); ok {
 		err = failure.Err // omit the name of the Go method
 	}
 	if errors.Is(err, protocol.ErrNoMemberReached) {

@@ -200,8 +200,7 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 	killed = result.lost || result.killed || exit.code > exitSignalBase
 	if result.lost {
 		exit.message = fmt.Sprintf("lease on %q could not be renewed; the command was stopped", key)
-		var revoked *coordinator.RevokedError
-		if errors.As(lease.Err(), &revoked) {
+		if revoked, ok := errors.AsType[*coordinator.RevokedError](lease.Err()); ok {
 			exit.message = fmt.Sprintf("lease on %q was %v; the command was stopped", key, revoked)
 		}
 	}

@@ -31,8 +31,7 @@ func Parse(data []byte, minTTL time.Duration) (Rules, error) {
 	if i := bytes.IndexFunc(data, func(r rune) bool { return r == 0 || r == utf8.RuneError }); i >= 0 {
 		return Rules{}, atOffset(int64(i), errors.New("unknown text encoding: save the file as UTF-8"))
 	}
-	var syntax *json.SyntaxError
-	if errors.As(json.Unmarshal(data, new(json.RawMessage)), &syntax) {
+	if syntax, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(data, new(json.RawMessage))); ok {
 		return Rules{}, atOffset(syntax.Offset, syntax)
 	}
 	d := decoder{json.NewDecoder(bytes.NewReader(data))}

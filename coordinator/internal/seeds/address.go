@@ -30,8 +30,7 @@ func (a Address) String() string { return net.JoinHostPort(a.host, strconv.Itoa(
 func ParseAddress(s string) (Address, error) {
 	host, portText, err := net.SplitHostPort(s)
 	if err != nil {
-		var addrErr *net.AddrError
-		if errors.As(err, &addrErr) {
+		if addrErr, ok := errors.AsType[*net.AddrError](err); ok {
 			err = errors.New(addrErr.Err + "; want host:port") // omit the address, which may be very long
 		}
 		return Address{}, err

@@ -38,8 +38,8 @@ func TestGolden(t *testing.T) {
 func TestWrapEvents_RoundTrip(t *testing.T) {
 	var events []sm.Event
 	all := reflect.ValueOf(testutil.Filled[Event]())
-	for i := range all.NumField() {
-		event := all.Field(i).Elem()
+	for _, field := range all.Fields() {
+		event := field.Elem()
 		zero := reflect.Zero(event.Type()) // must survive although all its fields are omitted
 		events = append(events, event.Interface().(sm.Event), zero.Interface().(sm.Event))
 	}

@@ -21,7 +21,7 @@ func TestSemaphore_TenantsTakeTurns(t *testing.T) {
 		require.True(t, s.TryAcquire())
 		var served []string
 		// A waiter is named by its client's letter and a digit.
-		for _, waiter := range strings.Fields("a1 a2 a3 b1 b2 c1") {
+		for waiter := range strings.FieldsSeq("a1 a2 a3 b1 b2 c1") {
 			go func() {
 				if s.Acquire(t.Context(), Tenant{Client: waiter[:1]}) == nil {
 					served = append(served, waiter)

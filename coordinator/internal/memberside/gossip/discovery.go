@@ -415,8 +415,7 @@ func (g *Gate) setFindings(round catalog.Round, outage catalog.Diagnosis, proble
 	var unanswered []protocol.Peer
 	for _, address := range slices.Sorted(maps.Keys(round.Errors)) {
 		err := round.Errors[address]
-		var rejected *netstream.RejectedError
-		if errors.As(err, &rejected) {
+		if rejected, ok := errors.AsType[*netstream.RejectedError](err); ok {
 			err = g.cfg.Explain(rejected)
 		}
 		if slices.Contains(silent, address) {

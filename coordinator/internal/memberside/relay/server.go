@@ -214,8 +214,7 @@ func (s *Server) Serve(request *netstream.Request) {
 // because a client gives up when its seeds reject it.
 func Refuse(request *netstream.Request, reason error) {
 	welcome := wire.Welcome{Error: reason.Error(), OverQuota: errors.Is(reason, errLimit), Denied: errors.Is(reason, errDenied)}
-	var outage protocol.OutageError
-	if errors.As(reason, &outage) {
+	if outage, ok := errors.AsType[protocol.OutageError](reason); ok {
 		welcome.Outage = catalog.Diagnosis(outage)
 	}
 	_, _ = request.Accept(wire.Encode(welcome))

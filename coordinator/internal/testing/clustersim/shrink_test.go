@@ -56,7 +56,7 @@ func parseRanges(text string) ([]int, error) {
 	if text == "" {
 		return nil, nil
 	}
-	for _, item := range strings.Split(text, ",") {
+	for item := range strings.SplitSeq(text, ",") {
 		from, to, isRange := strings.Cut(item, "-")
 		first, err := strconv.Atoi(from)
 		if err != nil {

@@ -76,18 +76,18 @@ func listKeys(t *testing.T, out *strings.Builder, typ reflect.Type, seen map[ref
 	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
 		listKeys(t, out, typ.Elem(), seen)
 	case reflect.Struct:
-		line := typ.String()
+		var line strings.Builder
+		line.WriteString(typ.String())
 		names := map[string]string{} // by key
-		for i := range typ.NumField() {
-			field := typ.Field(i)
+		for field := range typ.Fields() {
 			match := tagPattern.FindStringSubmatch(field.Tag.Get("cbor"))
 			require.True(t, match != nil && field.IsExported(), `%v.%s must be exported and have a tag like cbor:"1,keyasint,omitzero"`, typ, field.Name)
 			key := match[1]
 			require.Empty(t, names[key], "%v.%s has the key of another field", typ, field.Name)
 			names[key] = field.Name
-			line += fmt.Sprintf(" %s:%s", key, field.Name)
+			fmt.Fprintf(&line, " %s:%s", key, field.Name)
 			listKeys(t, out, field.Type, seen)
 		}
-		fmt.Fprintln(out, line)
+		fmt.Fprintln(out, line.String())
 	}
 }

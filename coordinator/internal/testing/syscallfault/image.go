@@ -183,7 +183,7 @@ func (img *Image) find(at string) (*inode, error) {
 	if at == "." {
 		return found, nil
 	}
-	for _, part := range strings.Split(at, "/") {
+	for part := range strings.SplitSeq(at, "/") {
 		found = found.cachedNames[part]
 		if found == nil {
 			return nil, fmt.Errorf("%s: %w", at, syscall.ENOENT)

@@ -360,8 +360,8 @@ func readString(at uint64) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		if end := bytes.IndexByte(part, 0); end >= 0 {
-			return string(append(text, part[:end]...)), nil
+		if last, _, ok := bytes.Cut(part, []byte{0}); ok {
+			return string(append(text, last...)), nil
 		}
 		text, at = append(text, part...), at+uint64(len(part))
 	}
