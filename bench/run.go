@@ -96,10 +96,8 @@ func (r *run) installed() []driver.Driver {
 
 // skip records a missing measurement, ignoring duplicates.
 func (r *run) skip(g Skip) {
-	for _, known := range r.results.Skips {
-		if known == g {
-			return
-		}
+	if slices.Contains(r.results.Skips, g) {
+		return
 	}
 	r.results.Skips = append(r.results.Skips, g)
 	verb := "skipped"

@@ -37,7 +37,7 @@ func (Redis) Version() string {
 	if err != nil {
 		return "unknown"
 	}
-	for _, word := range strings.Fields(string(output)) {
+	for word := range strings.FieldsSeq(string(output)) {
 		if version, found := strings.CutPrefix(word, "v="); found {
 			return version
 		}

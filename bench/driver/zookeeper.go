@@ -180,13 +180,14 @@ func (c *zkCluster) start(i int) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	text := fmt.Sprintf(zkSettings, dir, c.clientPort(i))
+	var text strings.Builder
+	fmt.Fprintf(&text, zkSettings, dir, c.clientPort(i))
 	for j := range Members {
-		text += fmt.Sprintf("server.%d=127.0.0.1:%d:%d\n", j+1, c.ports.Port(Members+j), c.ports.Port(2*Members+j))
+		fmt.Fprintf(&text, "server.%d=127.0.0.1:%d:%d\n", j+1, c.ports.Port(Members+j), c.ports.Port(2*Members+j))
 	}
 	config := filepath.Join(c.dir, name+".cfg")
 	err := errors.Join(
-		os.WriteFile(config, []byte(text), 0o644),
+		os.WriteFile(config, []byte(text.String()), 0o644),
 		os.WriteFile(filepath.Join(dir, "myid"), []byte(fmt.Sprintln(i+1)), 0o644),
 	)
 	if err != nil {

@@ -135,7 +135,7 @@ func Select(list string) ([]Workload, error) {
 		return standard, nil
 	}
 	wanted := map[string]bool{}
-	for _, name := range strings.Split(list, ",") {
+	for name := range strings.SplitSeq(list, ",") {
 		found := filter(all, func(w Workload) bool { return w.Name == name })
 		if len(found) == 0 {
 			found = filter(standard, func(w Workload) bool { return w.Family() == name })
