@@ -203,6 +203,8 @@ func New(store Store, cfg Config) (*Guard, error) {
 // answers every request with status 500 and logs the reason. One that is behind a router or another
 // middleware shows only when it answers. Each write then gets the same 500, but its handler has
 // run. Wrap cannot see one that bypasses or buffers the guard's ResponseWriter, as in Gin.
+//
+// Do not wrap a Gin router, which hides some failures from the guard. Use the module ginfence.
 func (g *Guard) Wrap(next http.Handler) http.Handler {
 	if isTimeoutHandler(next) {
 		return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

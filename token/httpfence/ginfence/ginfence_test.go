@@ -1,0 +1,258 @@
+package ginfence_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+
+	"github.com/gin-contrib/gzip"
+	"github.com/gin-gonic/gin"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/httpfence"
+	"github.com/palisade-go/palisade/token/httpfence/ginfence"
+)
+
+func TestMain(m *testing.M) {
+	gin.SetMode(gin.TestMode)
+	os.Exit(m.Run())
+}
+
+const path = "/documents/7"
+
+var (
+	errFault = errors.New("a fault")
+	errReset = fmt.Errorf("read from database: %w", syscall.ECONNRESET)
+
+	// largeBody is more than the middleware holds back.
+	largeBody = strings.Repeat("x", 65<<10)
+
+	recovery = gin.RecoveryWithWriter(io.Discard)
+	compress = gzip.Gzip(gzip.DefaultCompression)
+)
+
+// lease is an httpfence.Lease that never ends.
+type lease token.Token
+
+func (l lease) Token() token.Token     { return token.Token(l) }
+func (lease) Err() error               { return nil }
+func (lease) Context() context.Context { return context.Background() }
+
+// A layout is the middleware on both sides of the guard.
+type layout struct{ before, behind gin.HandlersChain }
+
+var layouts = map[string]layout{
+	"recovery before":          {before: gin.HandlersChain{recovery}},
+	"recovery and gzip before": {before: gin.HandlersChain{recovery, compress}},
+	"gzip behind":              {before: gin.HandlersChain{recovery}, behind: gin.HandlersChain{compress}},
+	"errors as 200 before":     {before: gin.HandlersChain{recovery, answerErrorsWith200}},
+	"errors as 200 behind":     {before: gin.HandlersChain{recovery}, behind: gin.HandlersChain{answerErrorsWith200}},
+}
+
+func answerErrorsWith200(c *gin.Context) {
+	c.Next()
+	if len(c.Errors) > 0 && !c.Writer.Written() {
+		c.JSON(http.StatusOK, gin.H{"error": c.Errors.String()})
+	}
+}
+
+// newRouter returns a router whose guard takes a request with the query "write" for a write.
+func newRouter(t *testing.T, l layout, handler gin.HandlerFunc) *gin.Engine {
+	t.Helper()
+	resource, err := httpfence.ByPath("/documents/")
+	require.NoError(t, err)
+	safe := func(r *http.Request) bool { return r.Method == http.MethodGet && !r.URL.Query().Has("write") }
+	guard, err := httpfence.New(&httpfence.MemoryStore{}, httpfence.Config{Resource: resource, Safe: safe})
+	require.NoError(t, err)
+	fenced := gin.HandlersChain{ginfence.Middleware(guard)}
+	router := gin.New()
+	router.Any(path, slices.Concat(l.before, fenced, l.behind, gin.HandlersChain{handler})...)
+	return router
+}
+
+// answer is what a holder gets for a request.
+type answer struct {
+	status int
+	body   string
+	err    error // of the request, or of reading the body
+}
+
+// send serves router, and sends it one request through transport.
+func send(t *testing.T, router *gin.Engine, transport httpfence.Transport, method, query string) answer {
+	t.Helper()
+	server := httptest.NewServer(router)
+	defer server.Close()
+	transport.Base = server.Client().Transport
+	request, err := http.NewRequestWithContext(t.Context(), method, server.URL+path+query, nil)
+	require.NoError(t, err)
+	response, err := transport.RoundTrip(request)
+	if err != nil {
+		return answer{err: err}
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	return answer{status: response.StatusCode, body: string(body), err: err}
+}
+
+var holder = httpfence.Transport{Lease: lease(5)}
+
+func put(t *testing.T, l layout, handler gin.HandlerFunc) answer {
+	t.Helper()
+	return send(t, newRouter(t, l, handler), holder, http.MethodPut, "")
+}
+
+func fail(c *gin.Context) { _ = c.Error(errFault) }
+
+// steps returns a handler that calls each of handlers in turn.
+func steps(handlers ...gin.HandlerFunc) gin.HandlerFunc {
+	return func(c *gin.Context) {
+		for _, handler := range handlers {
+			handler(c)
+		}
+	}
+}
+
+func setStatus(status int) gin.HandlerFunc { return func(c *gin.Context) { c.Status(status) } }
+
+func respond(status int, body string) gin.HandlerFunc {
+	return func(c *gin.Context) { c.String(status, body) }
+}
+
+func panicWith(err error) gin.HandlerFunc { return func(*gin.Context) { panic(err) } }
+
+func flush(c *gin.Context) { c.Writer.Flush() }
+
+func TestMiddleware_RejectsStaleWrite(t *testing.T) {
+	for name, l := range layouts {
+		runs := 0
+		router := newRouter(t, l, func(*gin.Context) { runs++ })
+		require.Equal(t, http.StatusOK, send(t, router, holder, http.MethodPut, "").status, name)
+		stale := send(t, router, httpfence.Transport{Lease: lease(4)}, http.MethodPut, "")
+		require.Equal(t, http.StatusPreconditionFailed, stale.status, name)
+		require.Contains(t, stale.body, "stale-token", name)
+		require.Equal(t, 1, runs, name)
+	}
+}
+
+func TestMiddleware_KeepsAnswerOfWrite(t *testing.T) {
+	sendNow := func(c *gin.Context) { c.AbortWithStatus(http.StatusAccepted) }
+	writeString := func(c *gin.Context) { _, _ = c.Writer.WriteString("b") }
+	for name, tt := range map[string]struct {
+		handler gin.HandlerFunc
+		want    answer
+	}{
+		"nothing":           {steps(), answer{status: 200}},
+		"status":            {setStatus(204), answer{status: 204}},
+		"body":              {steps(respond(201, "a"), writeString), answer{status: 201, body: "ab"}},
+		"large body":        {steps(respond(200, "a"), respond(200, largeBody)), answer{status: 200, body: "a" + largeBody}},
+		"stream":            {steps(respond(200, "a"), flush, writeString), answer{status: 200, body: "ab"}},
+		"second status":     {steps(respond(201, "a"), setStatus(202)), answer{status: 201, body: "a"}},
+		"status sent":       {steps(sendNow, setStatus(201)), answer{status: 202}},
+		"error with status": {steps(fail, respond(409, "conflict")), answer{status: 409, body: "conflict"}},
+	} {
+		for layoutName, l := range layouts {
+			t.Run(name+"/"+layoutName, func(t *testing.T) {
+				require.Equal(t, tt.want, put(t, l, tt.handler))
+			})
+		}
+	}
+}
+
+func TestMiddleware_NeverConfirmsFailedWrite(t *testing.T) {
+	for name, handler := range map[string]gin.HandlerFunc{
+		"error":                 fail,
+		"204, then error":       steps(setStatus(204), fail),
+		"204 sent, then error":  func(c *gin.Context) { _ = c.AbortWithError(204, errFault) },
+		"error, then body":      steps(fail, respond(200, "done")),
+		"error, then large":     steps(fail, respond(200, largeBody)),
+		"error, then flush":     steps(fail, flush),
+		"body, then error":      steps(respond(200, "done"), fail),
+		"404, then error":       steps(setStatus(404), fail),
+		"panic":                 panicWith(errFault),
+		"body, then panic":      steps(respond(200, "done"), panicWith(errFault)),
+		"panic with conn reset": panicWith(errReset),
+	} {
+		for layoutName, l := range layouts {
+			t.Run(name+"/"+layoutName, func(t *testing.T) {
+				got := put(t, l, handler)
+				if got.status < http.StatusBadRequest {
+					require.ErrorIs(t, got.err, token.ErrUnknownOutcome, "status %d", got.status)
+				}
+			})
+		}
+	}
+}
+
+// Gin's recovery turns such a panic into a call of Context.Error, and sends no status.
+func TestMiddleware_ConnectionResetRecoveredBehindGuard(t *testing.T) {
+	got := put(t, layout{behind: gin.HandlersChain{recovery}}, panicWith(errReset))
+	require.Equal(t, http.StatusInternalServerError, got.status)
+}
+
+func TestMiddleware_AbortsAnswerThatWasSent(t *testing.T) {
+	for name, begin := range map[string]gin.HandlerFunc{
+		"large body": respond(200, largeBody),
+		"stream":     steps(respond(200, "a"), flush),
+	} {
+		require.Error(t, put(t, layout{}, steps(begin, fail)).err, name)
+	}
+}
+
+func TestMiddleware_ErrorWithoutStatusIs500(t *testing.T) {
+	for _, name := range []string{"recovery before", "recovery and gzip before", "gzip behind"} {
+		require.Equal(t, answer{status: 500}, put(t, layouts[name], fail), name)
+	}
+	read := send(t, newRouter(t, layout{}, fail), holder, http.MethodGet, "")
+	require.Equal(t, answer{status: 500}, read)
+}
+
+func TestMiddleware_IgnoresEarlierErrors(t *testing.T) {
+	router := newRouter(t, layout{before: gin.HandlersChain{fail}}, steps())
+	for _, method := range []string{http.MethodGet, http.MethodPut} {
+		require.Equal(t, answer{status: 200}, send(t, router, holder, method, ""), method)
+	}
+}
+
+func TestMiddleware_ReadKeepsTokenAfterError(t *testing.T) {
+	sharedHolder := httpfence.Transport{Lease: lease(5), Shared: true}
+	for _, status := range []int{http.StatusNoContent, http.StatusNotFound} {
+		router := newRouter(t, layout{}, steps(fail, setStatus(status)))
+		require.Equal(t, answer{status: status}, send(t, router, holder, http.MethodGet, ""))
+		require.Equal(t, answer{status: status}, send(t, router, sharedHolder, http.MethodGet, ""))
+	}
+}
+
+func TestMiddleware_GuardDecidesWhatIsAWrite(t *testing.T) {
+	router := newRouter(t, layout{}, steps(fail, setStatus(204)))
+	require.ErrorIs(t, send(t, router, holder, http.MethodGet, "?write").err, httpfence.ErrNoGuard)
+}
+
+func TestMiddleware_HandlerTimeout(t *testing.T) {
+	awaitTimeout := func(c *gin.Context) { <-c.Request.Context().Done() }
+	for _, tt := range []struct {
+		then gin.HandlerFunc
+		want int
+	}{
+		{steps(), http.StatusGatewayTimeout},
+		{fail, http.StatusGatewayTimeout},
+		{respond(200, "done"), http.StatusOK},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			request := httptest.NewRequest(http.MethodPut, path, nil)
+			request.Header.Set(httpfence.TokenHeader, "5")
+			response := httptest.NewRecorder()
+			newRouter(t, layout{}, steps(awaitTimeout, tt.then)).ServeHTTP(response, request)
+			require.Equal(t, tt.want, response.Code)
+		})
+	}
+}
