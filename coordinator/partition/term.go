@@ -1,0 +1,216 @@
+package partition
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/guard"
+	"github.com/palisade-go/palisade/token"
+)
+
+// earlyFailureWindow is how soon after a load a routed call must begin for its failure to count as
+// a repetition of the one that caused the load.
+const earlyFailureWindow = 5 * time.Second
+
+var errCallFailed = errors.New("partition: a routed call has failed")
+
+// A workCall is what a [Router] needs of a running call of work.
+type workCall struct {
+	partition   int
+	ctx         context.Context // as passed to work
+	cancel      context.CancelCauseFunc
+	failing     *failingKeys // of the claim
+	markWorking func()       // ends the time during which the metrics count the partition as idle
+
+	served    atomic.Bool // Serve has been called with the lease
+	loaded    time.Time   // when that was; set before any routed call starts
+	succeeded atomic.Bool // a routed call has returned nil
+	failure   atomic.Pointer[callFailure]
+}
+
+// A callFailure is the first failure of a routed call since a load.
+type callFailure struct {
+	key     string
+	err     error
+	isEarly bool // the call began within earlyFailureWindow
+}
+
+// succeed records that a routed call has returned nil.
+func (w *workCall) succeed() {
+	if !w.succeeded.Load() {
+		w.succeeded.Store(true)
+		w.markWorking()
+	}
+}
+
+// fail records the failure of a routed call for key, and cancels work.
+//
+// The cause is not err. Serve returns err, and work passes it on. errors.Is would then compare err
+// with itself, which panics if it contains a map.
+func (w *workCall) fail(key string, began time.Time, err error) {
+	key = strings.Clone(key)
+	isEarly := began.Sub(w.loaded) < earlyFailureWindow
+	w.failure.CompareAndSwap(nil, &callFailure{key: key, err: err, isEarly: isEarly})
+	w.cancel(errCallFailed)
+	if isEarly { // the retry of a single failure should not wait
+		w.failing.add(key)
+	}
+}
+
+// err returns the first error that was passed to fail, or nil.
+func (w *workCall) err() error {
+	if failure := w.failure.Load(); failure != nil {
+		return failure.err
+	}
+	return nil
+}
+
+// stopTimeout is how long work may take to return after a cancellation, before a warning is logged.
+const stopTimeout = 5 * time.Second
+
+var errReturnedEarly = errors.New("work returned nil before its context was canceled")
+
+// call calls work once, and reports any failure. It releases the lease only if work panics. The
+// metrics count the partition as idle until the call has lasted for trial, or a routed call has
+// succeeded.
+func (r *runner) call(c *claim, lease *coordinator.Lease, trial time.Duration) *workCall {
+	counters := r.process.Partitions()
+	counters.Owned.Add(1)
+	context.AfterFunc(lease.Context(), func() { counters.Owned.Add(-1) })
+
+	parent, cancel := context.WithCancelCause(c.ctx)
+	defer cancel(nil)
+	ctx, unbind := lease.Bind(parent)
+	defer unbind()
+
+	markWorking := sync.OnceFunc(func() {
+		r.gauges.Working.Add(1)
+		context.AfterFunc(ctx, func() { r.gauges.Working.Add(-1) })
+	})
+	passed := time.AfterFunc(trial, markWorking)
+	defer passed.Stop()
+
+	call := &workCall{partition: c.partition, ctx: ctx, cancel: cancel, failing: &c.failing, markWorking: markWorking}
+	r.running.add(lease, call)
+	defer r.running.remove(lease)
+
+	working, finish := context.WithCancel(context.Background())
+	defer finish()
+	stopWatching := context.AfterFunc(ctx, func() {
+		if wait.Sleep(working, stopTimeout) {
+			r.warnings.log("the work on a partition has not returned, although its context is canceled",
+				"key", lease.Key(), "partition", c.partition, "waited", stopTimeout)
+			c.stop(nil) // if the lease is lost, the partition must not wait for this call
+		}
+	})
+	defer stopWatching()
+
+	returned := false
+	defer func() {
+		if !returned {
+			lease.MarkInterrupted()
+			_ = lease.Release(c.ctx)
+		}
+	}()
+	err := r.work(ctx, c.partition, lease)
+	returned = true
+	r.report(c, call, lease, err)
+	return call
+}
+
+// report logs and counts the failure of a call of work that has returned err, if it has failed.
+func (r *runner) report(c *claim, call *workCall, lease *coordinator.Lease, err error) {
+	if call.ctx.Err() != nil && (r.process.IsCancellation(call.ctx, err) || guard.Interrupted(call.ctx, err)) {
+		err = nil
+	}
+	message := "the work on a partition has failed"
+	if routed := call.err(); routed != nil {
+		message = "a routed call has failed, so its partition loads again; if a call has changed nothing, return partition.Unchanged(err)"
+		err = cmp.Or(err, routed)
+	}
+	if !c.ended() {
+		err = cmp.Or(err, lease.Err(), errReturnedEarly)
+	}
+	if err == nil {
+		return
+	}
+	r.process.Partitions().Failures.Add(1)
+	if errors.Is(err, token.ErrStale) && lease.Held() {
+		r.process.Elections().StaleTerms.Add(1)
+	}
+	r.errors.log(message, "key", lease.Key(), "partition", c.partition, "token", lease.Token(), "cause", err)
+}
+
+// maxRepeatedFailure is how soon after its start a call of work must fail for the metrics to expect
+// that the next will fail too. It exceeds the time after which Linux gives up connecting.
+const maxRepeatedFailure = 3 * time.Minute
+
+// A trial is how long a partition's next call of work must last for the metrics to count it as
+// working. The zero value counts it at once.
+//
+// Work that always fails after a timeout of 30 seconds is running nearly all the time. So if the
+// next call is expected to fail too, it counts only once it has clearly outlasted the recent ones.
+type trial struct {
+	length    time.Duration
+	failedKey string // of the last routed call that has ended a call of work
+}
+
+// update records a call of work that has ended.
+func (t *trial) update(call *workCall, lasted time.Duration) {
+	expectsFailure := lasted <= maxRepeatedFailure
+	if failure := call.failure.Load(); failure != nil {
+		// One bad call does not make its partition idle, even if its caller repeats it. The
+		// partition is at fault only if one key after another fails soon after a load, and no call
+		// succeeds.
+		expectsFailure = failure.key != t.failedKey && failure.isEarly && !call.succeeded.Load()
+		t.failedKey = failure.key
+	}
+	if expectsFailure {
+		t.length = max(t.length, lasted+maxRestartDelay)
+	} else {
+		t.length = 0
+	}
+}
+
+// A registry is how a Set's calls of Run and of work are known to its routers. The zero value is
+// ready to use.
+type registry struct {
+	runs atomic.Int64 // the number of calls of Run
+
+	mu    sync.Mutex
+	calls map[leaseID]*workCall
+}
+
+type leaseID struct {
+	key   string
+	token token.Token
+}
+
+func (r *registry) add(lease *coordinator.Lease, call *workCall) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.calls == nil {
+		r.calls = map[leaseID]*workCall{}
+	}
+	r.calls[leaseID{lease.Key(), lease.Token()}] = call
+}
+
+func (r *registry) remove(lease *coordinator.Lease) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.calls, leaseID{lease.Key(), lease.Token()})
+}
+
+// find returns the running call of work that has the given lease, or nil.
+func (r *registry) find(key string, tok token.Token) *workCall {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.calls[leaseID{key, tok}]
+}
