@@ -21,7 +21,7 @@ const (
 	// Raft entry.
 	maxRefusedInterval = 5 * time.Second
 	// pollIntervalPerPartition applies once a move is overdue. Each attempt lists all keys, and one
-	// call of work that never returns makes the attempts go on forever.
+	// term that never ends makes the attempts go on forever.
 	pollIntervalPerPartition = time.Millisecond
 )
 

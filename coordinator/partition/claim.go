@@ -8,7 +8,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
-// Bounds of the exponential backoff before work that has failed is called again.
+// Bounds of the exponential backoff before work that has failed runs again.
 const (
 	minRestartDelay = 50 * time.Millisecond
 	maxRestartDelay = 5 * time.Second
@@ -42,7 +42,7 @@ func (r *runner) start(ctx context.Context, p int, lease *coordinator.Lease, end
 	return c
 }
 
-// keep calls work until the claim ends, each time with a new lease.
+// keep runs terms until the claim ends, each with a new lease.
 //
 // It holds the old lease during the backoff. Suppose that work always fails on partition 1, and
 // that A released the key meanwhile. B, which lacks one partition, could then take 1 instead of the
@@ -54,10 +54,10 @@ func (r *runner) keep(c *claim, lease *coordinator.Lease) {
 	var next trial
 	for {
 		began := time.Now()
-		call := r.call(c, lease, next.length)
+		t := r.runTerm(c, lease, next.length)
 		lasted := time.Since(began)
-		next.update(call, lasted)
-		delay := restartDelay(&backoff, call, lasted)
+		next.update(t, lasted)
+		delay := restartDelay(&backoff, t, lasted)
 		wait.For(c.ctx, lease.Done(), delay)
 		held := lease.Held()
 		_ = lease.Release(c.ctx) // an unconfirmed release continues in the background
@@ -75,15 +75,15 @@ func (r *runner) keep(c *claim, lease *coordinator.Lease) {
 	}
 }
 
-// restartDelay returns the delay after a call of work that has just ended.
-func restartDelay(backoff *wait.Backoff, call *workCall, lasted time.Duration) time.Duration {
+// restartDelay returns the delay after a term that has just ended.
+func restartDelay(backoff *wait.Backoff, t *term, lasted time.Duration) time.Duration {
 	backoff.Limit = maxRestartDelay
 	isNewFailure := lasted > maxRestartDelay
-	if call.err() != nil {
+	if t.err() != nil {
 		// A key that keeps failing is held back for holdTime after each load. So the partition
 		// loads no more often than with the longest delay, but serves its other keys meanwhile.
 		backoff.Limit = maxReloadDelay
-		isNewFailure = time.Since(call.loaded) >= holdTime
+		isNewFailure = time.Since(t.loaded) >= holdTime
 	}
 	if isNewFailure {
 		backoff.Reset()

@@ -241,8 +241,8 @@ func (c *routedCall[S]) awaitsServe(owner Owner) bool {
 	}
 	c.adding.Lock()
 	defer c.adding.Unlock()
-	work := c.set.running.find(c.set.key(c.partition), owner.Token)
-	isServed := work != nil && work.served.Load() && work.ctx.Err() == nil
+	t := c.set.running.find(c.set.key(c.partition), owner.Token)
+	isServed := t != nil && t.served.Load() && t.ctx.Err() == nil
 	return !isServed || c.servers[c.partition].Load() != nil
 }
 

@@ -21,23 +21,23 @@ import (
 const watchTrial = time.Second
 
 // Run makes this process an owner of partitions, and blocks until ctx is done. It calls work on a
-// goroutine of its own for each partition p of the process's share. The shares of up to 4,096
-// processes differ by at most one. Run publishes value, of at most [MaxValueBytes] bytes, for
-// [Set.Owner].
+// goroutine of its own for each partition p of the process's share. Each such run of work is a
+// term, with a lease of its own. The shares of up to 4,096 processes differ by at most one. Run
+// publishes value, of at most [MaxValueBytes] bytes, for [Set.Owner].
 //
 // work must run until its context is canceled, and then return promptly. Run releases the lease
 // only after work has returned.
 //
 //   - If the partition must move, or its lease is lost or revoked, Run cancels work's context.
-//   - If work returns before that, even with nil, Run logs an error and calls it again with a new
+//   - If work returns before that, even with nil, Run logs an error and starts a term with a new
 //     token. The delay grows from 50 milliseconds to 5 seconds. Run logs about 10 such errors a
 //     minute at most. A process that cannot work at all keeps its share, so it should cancel ctx.
-//   - If work has not returned 5 seconds after the cancellation, Run logs a warning. The call keeps
-//     its lease. If that is lost or revoked, the partition starts again beside the old call, in any
+//   - If work has not returned 5 seconds after the cancellation, Run logs a warning. The term keeps
+//     its lease. If that is lost or revoked, the partition starts again beside the old term, in any
 //     process.
 //   - If work panics, any lock-delay applies, and the panic ends the program.
-//   - If ctx is done, or the Coordinator starts to shut down, Run cancels every call of work. When
-//     all have returned, it returns the context's error or [coordinator.ErrClosed]. Shutdown waits
+//   - If ctx is done, or the Coordinator starts to shut down, Run cancels every term. When all
+//     have ended, it returns the context's error or [coordinator.ErrClosed]. Shutdown waits
 //     for them too.
 //
 // The last releases may still be on their way when Run returns. Call Close or Shutdown before the
@@ -180,7 +180,7 @@ func isPermanent(err error) bool {
 // nil if that lease is lost.
 //
 // It leaves the roster without waiting for work. The other processes take a free partition only if
-// their shares have grown, so one slow call of work would otherwise keep all of ours from moving.
+// their shares have grown, so one slow term would otherwise keep all of ours from moving.
 func (r *runner) workOnShare(ctx context.Context, entry *coordinator.Lease) error {
 	defer entry.ReleaseAsync()
 	// The context does not come from Bind, because the roster is not an outer lock of work.

@@ -33,11 +33,11 @@ var errDrainTimeout = fmt.Errorf("partition: the call was still running %v after
 // Serve returns [coordinator.ErrInvalid] if the lease is not that of a running work function of the
 // Set that was passed to [NewRouter], or was already passed to any router's Serve.
 func (r *Router[S]) Serve(ctx context.Context, lease *coordinator.Lease, state S) error {
-	work, err := r.workOf(ctx, lease)
+	t, err := r.termOf(ctx, lease)
 	if err != nil {
 		return err
 	}
-	accepting, stopAccepting := context.WithCancel(work.ctx)
+	accepting, stopAccepting := context.WithCancel(t.ctx)
 	defer stopAccepting()
 	defer context.AfterFunc(ctx, stopAccepting)()
 	draining, stopDraining := context.WithCancelCause(context.Background())
@@ -45,34 +45,34 @@ func (r *Router[S]) Serve(ctx context.Context, lease *coordinator.Lease, state S
 	calls, unbind := lease.Bind(draining)
 	defer unbind()
 
-	s := &server[S]{state: state, lease: lease, work: work, counters: r.counters, accepting: accepting, calls: calls}
+	s := &server[S]{state: state, lease: lease, term: t, counters: r.counters, accepting: accepting, calls: calls}
 	s.keys.MaxWaiters = MaxWaitingCalls
 	if err := r.add(s); err != nil {
 		return err
 	}
-	defer r.servers[work.partition].CompareAndSwap(s, nil)
+	defer r.servers[t.partition].CompareAndSwap(s, nil)
 
 	<-accepting.Done()
 	timeout := time.AfterFunc(drainTimeout, func() { stopDraining(errDrainTimeout) })
 	defer timeout.Stop()
 	s.wait()
-	return cmp.Or(work.err(), lease.Err())
+	return cmp.Or(t.err(), lease.Err())
 }
 
-// workOf checks the arguments of Serve, and returns the call of work that has the lease.
-func (r *Router[S]) workOf(ctx context.Context, lease *coordinator.Lease) (*workCall, error) {
+// termOf checks the arguments of Serve, and returns the term that has the lease.
+func (r *Router[S]) termOf(ctx context.Context, lease *coordinator.Lease) (*term, error) {
 	if r.err != nil {
 		return nil, r.err
 	}
 	if ctx == nil || lease == nil {
 		return nil, invalidf("context or lease is nil")
 	}
-	work := r.set.running.find(lease.Key(), lease.Token())
-	if work == nil {
+	t := r.set.running.find(lease.Key(), lease.Token())
+	if t == nil {
 		return nil, invalidf("the lease on %q is not that of a running work function of the set %q: "+
 			"call Serve from that function, and use one Set for Run and NewRouter", lease.Key(), r.set.name)
 	}
-	return work, nil
+	return t, nil
 }
 
 // add makes s the server of its partition.
@@ -82,16 +82,16 @@ func (r *Router[S]) workOf(ctx context.Context, lease *coordinator.Lease) (*work
 func (r *Router[S]) add(s *server[S]) error {
 	r.adding.Lock()
 	defer r.adding.Unlock()
-	if s.work.served.Swap(true) {
+	if s.term.served.Swap(true) {
 		return invalidf("Serve was already called for the lease on %q: use one router, and return from work when Serve returns",
 			s.lease.Key())
 	}
 	if err := s.lease.Err(); err != nil {
 		return err
 	}
-	s.work.loaded = time.Now()
-	s.work.failing.hold(s.accepting, &s.keys)
-	r.servers[s.work.partition].Store(s)
+	s.term.loaded = time.Now()
+	s.term.failing.hold(s.accepting, &s.keys)
+	r.servers[s.term.partition].Store(s)
 	return nil
 }
 
@@ -108,7 +108,7 @@ var (
 type server[S any] struct {
 	state     S
 	lease     *coordinator.Lease
-	work      *workCall
+	term      *term
 	counters  *bridge.Partitions
 	accepting context.Context // done when no further call may start
 	calls     context.Context // done when the running calls must stop
@@ -164,7 +164,7 @@ func (s *server[S]) do(ctx context.Context, key string, local func(context.Conte
 	failure := errPanicked
 	defer func() {
 		if failure != nil {
-			s.work.fail(key, began, failure)
+			s.term.fail(key, began, failure)
 		}
 	}()
 	err = local(&callContext{s.calls, context.WithoutCancel(ctx)}, s.state)
@@ -174,7 +174,7 @@ func (s *server[S]) do(ctx context.Context, key string, local func(context.Conte
 		failure = nil
 	}
 	if err == nil {
-		s.work.succeed()
+		s.term.succeed()
 	}
 	return resultOf(err, leaseErr)
 }

@@ -21,8 +21,8 @@ const earlyFailureWindow = 5 * time.Second
 
 var errCallFailed = errors.New("partition: a routed call has failed")
 
-// A workCall is what a [Router] needs of a running call of work.
-type workCall struct {
+// A term is one run of work, under one lease. It holds what a [Router] needs of that run.
+type term struct {
 	partition   int
 	ctx         context.Context // as passed to work
 	cancel      context.CancelCauseFunc
@@ -43,10 +43,10 @@ type callFailure struct {
 }
 
 // succeed records that a routed call has returned nil.
-func (w *workCall) succeed() {
-	if !w.succeeded.Load() {
-		w.succeeded.Store(true)
-		w.markWorking()
+func (t *term) succeed() {
+	if !t.succeeded.Load() {
+		t.succeeded.Store(true)
+		t.markWorking()
 	}
 }
 
@@ -54,19 +54,19 @@ func (w *workCall) succeed() {
 //
 // The cause is not err. Serve returns err, and work passes it on. errors.Is would then compare err
 // with itself, which panics if it contains a map.
-func (w *workCall) fail(key string, began time.Time, err error) {
+func (t *term) fail(key string, began time.Time, err error) {
 	key = strings.Clone(key)
-	isEarly := began.Sub(w.loaded) < earlyFailureWindow
-	w.failure.CompareAndSwap(nil, &callFailure{key: key, err: err, isEarly: isEarly})
-	w.cancel(errCallFailed)
+	isEarly := began.Sub(t.loaded) < earlyFailureWindow
+	t.failure.CompareAndSwap(nil, &callFailure{key: key, err: err, isEarly: isEarly})
+	t.cancel(errCallFailed)
 	if isEarly { // the retry of a single failure should not wait
-		w.failing.add(key)
+		t.failing.add(key)
 	}
 }
 
 // err returns the first error that was passed to fail, or nil.
-func (w *workCall) err() error {
-	if failure := w.failure.Load(); failure != nil {
+func (t *term) err() error {
+	if failure := t.failure.Load(); failure != nil {
 		return failure.err
 	}
 	return nil
@@ -77,10 +77,10 @@ const stopTimeout = 5 * time.Second
 
 var errReturnedEarly = errors.New("work returned nil before its context was canceled")
 
-// call calls work once, and reports any failure. It releases the lease only if work panics. The
-// metrics count the partition as idle until the call has lasted for trial, or a routed call has
+// runTerm runs work once, and reports any failure. It releases the lease only if work panics. The
+// metrics count the partition as idle until the term has lasted for trial, or a routed call has
 // succeeded.
-func (r *runner) call(c *claim, lease *coordinator.Lease, trial time.Duration) *workCall {
+func (r *runner) runTerm(c *claim, lease *coordinator.Lease, trial time.Duration) *term {
 	counters := r.process.Partitions()
 	counters.Owned.Add(1)
 	context.AfterFunc(lease.Context(), func() { counters.Owned.Add(-1) })
@@ -97,8 +97,8 @@ func (r *runner) call(c *claim, lease *coordinator.Lease, trial time.Duration) *
 	passed := time.AfterFunc(trial, markWorking)
 	defer passed.Stop()
 
-	call := &workCall{partition: c.partition, ctx: ctx, cancel: cancel, failing: &c.failing, markWorking: markWorking}
-	r.running.add(lease, call)
+	t := &term{partition: c.partition, ctx: ctx, cancel: cancel, failing: &c.failing, markWorking: markWorking}
+	r.running.add(lease, t)
 	defer r.running.remove(lease)
 
 	working, finish := context.WithCancel(context.Background())
@@ -107,7 +107,7 @@ func (r *runner) call(c *claim, lease *coordinator.Lease, trial time.Duration) *
 		if wait.Sleep(working, stopTimeout) {
 			r.warnings.log("the work on a partition has not returned, although its context is canceled",
 				"key", lease.Key(), "partition", c.partition, "waited", stopTimeout)
-			c.stop(nil) // if the lease is lost, the partition must not wait for this call
+			c.stop(nil) // if the lease is lost, the partition must not wait for this term
 		}
 	})
 	defer stopWatching()
@@ -121,17 +121,17 @@ func (r *runner) call(c *claim, lease *coordinator.Lease, trial time.Duration) *
 	}()
 	err := r.work(ctx, c.partition, lease)
 	returned = true
-	r.report(c, call, lease, err)
-	return call
+	r.report(c, t, lease, err)
+	return t
 }
 
-// report logs and counts the failure of a call of work that has returned err, if it has failed.
-func (r *runner) report(c *claim, call *workCall, lease *coordinator.Lease, err error) {
-	if call.ctx.Err() != nil && (r.process.IsCancellation(call.ctx, err) || guard.Interrupted(call.ctx, err)) {
+// report logs and counts the failure of a term whose work has returned err, if it has failed.
+func (r *runner) report(c *claim, t *term, lease *coordinator.Lease, err error) {
+	if t.ctx.Err() != nil && (r.process.IsCancellation(t.ctx, err) || guard.Interrupted(t.ctx, err)) {
 		err = nil
 	}
 	message := "the work on a partition has failed"
-	if routed := call.err(); routed != nil {
+	if routed := t.err(); routed != nil {
 		message = "a routed call has failed, so its partition loads again; if a call has changed nothing, return partition.Unchanged(err)"
 		err = cmp.Or(err, routed)
 	}
@@ -148,28 +148,28 @@ func (r *runner) report(c *claim, call *workCall, lease *coordinator.Lease, err 
 	r.errors.log(message, "key", lease.Key(), "partition", c.partition, "token", lease.Token(), "cause", err)
 }
 
-// maxRepeatedFailure is how soon after its start a call of work must fail for the metrics to expect
-// that the next will fail too. It exceeds the time after which Linux gives up connecting.
+// maxRepeatedFailure is how soon after its start a term must fail for the metrics to expect that
+// the next will fail too. It exceeds the time after which Linux gives up connecting.
 const maxRepeatedFailure = 3 * time.Minute
 
-// A trial is how long a partition's next call of work must last for the metrics to count it as
-// working. The zero value counts it at once.
+// A trial is how long a partition's next term must last for the metrics to count it as working.
+// The zero value counts it at once.
 //
 // Work that always fails after a timeout of 30 seconds is running nearly all the time. So if the
-// next call is expected to fail too, it counts only once it has clearly outlasted the recent ones.
+// next term is expected to fail too, it counts only once it has clearly outlasted the recent ones.
 type trial struct {
 	length    time.Duration
-	failedKey string // of the last routed call that has ended a call of work
+	failedKey string // of the last routed call that has ended a term
 }
 
-// update records a call of work that has ended.
-func (t *trial) update(call *workCall, lasted time.Duration) {
+// update records a term that has ended.
+func (t *trial) update(ended *term, lasted time.Duration) {
 	expectsFailure := lasted <= maxRepeatedFailure
-	if failure := call.failure.Load(); failure != nil {
+	if failure := ended.failure.Load(); failure != nil {
 		// One bad call does not make its partition idle, even if its caller repeats it. The
 		// partition is at fault only if one key after another fails soon after a load, and no call
 		// succeeds.
-		expectsFailure = failure.key != t.failedKey && failure.isEarly && !call.succeeded.Load()
+		expectsFailure = failure.key != t.failedKey && failure.isEarly && !ended.succeeded.Load()
 		t.failedKey = failure.key
 	}
 	if expectsFailure {
@@ -179,13 +179,13 @@ func (t *trial) update(call *workCall, lasted time.Duration) {
 	}
 }
 
-// A registry is how a Set's calls of Run and of work are known to its routers. The zero value is
+// A registry is how a Set's calls of Run and its terms are known to its routers. The zero value is
 // ready to use.
 type registry struct {
 	runs atomic.Int64 // the number of calls of Run
 
 	mu    sync.Mutex
-	calls map[leaseID]*workCall
+	terms map[leaseID]*term
 }
 
 type leaseID struct {
@@ -193,24 +193,24 @@ type leaseID struct {
 	token token.Token
 }
 
-func (r *registry) add(lease *coordinator.Lease, call *workCall) {
+func (r *registry) add(lease *coordinator.Lease, t *term) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.calls == nil {
-		r.calls = map[leaseID]*workCall{}
+	if r.terms == nil {
+		r.terms = map[leaseID]*term{}
 	}
-	r.calls[leaseID{lease.Key(), lease.Token()}] = call
+	r.terms[leaseID{lease.Key(), lease.Token()}] = t
 }
 
 func (r *registry) remove(lease *coordinator.Lease) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.calls, leaseID{lease.Key(), lease.Token()})
+	delete(r.terms, leaseID{lease.Key(), lease.Token()})
 }
 
-// find returns the running call of work that has the given lease, or nil.
-func (r *registry) find(key string, tok token.Token) *workCall {
+// find returns the running term that has the given lease, or nil.
+func (r *registry) find(key string, tok token.Token) *term {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.calls[leaseID{key, tok}]
+	return r.terms[leaseID{key, tok}]
 }
