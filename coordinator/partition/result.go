@@ -7,10 +7,12 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
+var errLeaseEnded = errors.New("partition: the call ran, but its lease has ended")
+
 // Unchanged marks err as the error of a routed call that has changed nothing, in memory or
-// elsewhere, such as a refusal for insufficient funds. If local returns it, the caller gets err,
-// and the partition does not load again. It may be wrapped, but has no effect in a list of errors.
-// Unchanged(nil) is nil.
+// elsewhere, such as a refusal for insufficient funds. If a handler of a [Service] or a local
+// function of a [Router] returns it, the caller gets err, and the partition does not load again. It
+// may be wrapped, but has no effect in a list of errors. Unchanged(nil) is nil.
 //
 // Use it for a failed write only if that was certainly rolled back, as after the violation of a
 // constraint. After a timeout or a broken connection, the write may have been applied.
@@ -63,9 +65,9 @@ func resultOf(err, leaseErr error) error {
 	case leaseErr == nil:
 		return err
 	case err == nil:
-		return fmt.Errorf("partition: the call ran, but its lease has ended: %w", leaseErr)
+		return fmt.Errorf("%w: %w", errLeaseEnded, leaseErr)
 	}
-	return fmt.Errorf("partition: the call ran, but its lease has ended: %w: %w", leaseErr, err)
+	return fmt.Errorf("%w: %w: %w", errLeaseEnded, leaseErr, err)
 }
 
 // A ranError is the error of a call that has run. It matches everything that its error matches,

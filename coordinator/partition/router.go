@@ -82,14 +82,13 @@ func NewRouter[S any](set *Set) *Router[S] {
 func (r *Router[S]) Do(
 	ctx context.Context, key string, local func(context.Context, S) error, forward func(context.Context, Owner) error,
 ) error {
-	if forward == nil {
-		return invalidf("forward is nil")
+	if local == nil || forward == nil {
+		return invalidf("local or forward is nil")
 	}
-	if err := r.checkCall(ctx, local); err != nil {
+	if err := r.checkCall(ctx); err != nil {
 		return err
 	}
-	c := routedCall[S]{Router: r, partition: r.set.Of(key), key: key, local: local, forward: forward}
-	return c.run(ctx)
+	return r.route(ctx, key, &funcCarrier[S]{key: key, local: local, remote: forward})
 }
 
 // DoLocal calls local with the state of key's partition, and returns its error. It blocks until the
@@ -114,7 +113,10 @@ func (r *Router[S]) Do(
 //     through context.WithoutCancel. Two such calls could wait for each other's keys.
 //   - [coordinator.ErrInvalid]: the set is invalid, or an argument is nil.
 func (r *Router[S]) DoLocal(ctx context.Context, key string, local func(context.Context, S) error) error {
-	if err := r.checkCall(ctx, local); err != nil {
+	if local == nil {
+		return invalidf("local is nil")
+	}
+	if err := r.checkCall(ctx); err != nil {
 		return err
 	}
 	s := r.servers[r.set.Of(key)].Load()
@@ -125,12 +127,12 @@ func (r *Router[S]) DoLocal(ctx context.Context, key string, local func(context.
 }
 
 // checkCall returns the error of a call that must not begin.
-func (r *Router[S]) checkCall(ctx context.Context, local func(context.Context, S) error) error {
+func (r *Router[S]) checkCall(ctx context.Context) error {
 	switch {
 	case r.err != nil:
 		return r.err
-	case ctx == nil || local == nil:
-		return invalidf("context or function is nil")
+	case ctx == nil:
+		return invalidf("context is nil")
 	case ctx.Value(callKey{}) != nil:
 		return errNestedCall
 	}
@@ -140,17 +142,36 @@ func (r *Router[S]) checkCall(ctx context.Context, local func(context.Context, S
 var errOwnerLeft = fmt.Errorf("partition: %w: the owner has not answered within %v of leaving the roster",
 	token.ErrUnknownOutcome, leaveTimeout)
 
-// A routedCall is the state of one call of Do.
-type routedCall[S any] struct {
-	*Router[S]
-	partition int
-	key       string
-	local     func(context.Context, S) error
-	forward   func(context.Context, Owner) error
+// A carrier takes one call to its owner. Its methods return an error that matches ErrNotOwner only
+// if the call has certainly not run.
+type carrier[S any] interface {
+	runHere(context.Context, *server[S]) error
+	forward(context.Context, Owner) error
 }
 
-// run sends the call until it is accepted, and waits at its partition's gate in between.
-func (c *routedCall[S]) run(ctx context.Context) error {
+// A funcCarrier is the carrier of one call of Do.
+type funcCarrier[S any] struct {
+	key    string
+	local  func(context.Context, S) error
+	remote func(context.Context, Owner) error
+}
+
+func (c *funcCarrier[S]) runHere(ctx context.Context, s *server[S]) error {
+	return s.do(ctx, c.key, c.local)
+}
+
+func (c *funcCarrier[S]) forward(ctx context.Context, owner Owner) error { return c.remote(ctx, owner) }
+
+// A routedCall is the state of one call of route.
+type routedCall[S any] struct {
+	*Router[S]
+	carrier[S]
+	partition int
+}
+
+// route sends a call until it is accepted, and waits at its partition's gate in between.
+func (r *Router[S]) route(ctx context.Context, key string, via carrier[S]) error {
+	c := routedCall[S]{Router: r, carrier: via, partition: r.set.Of(key)}
 	g, err := c.try(ctx, nil)
 	for g != nil {
 		g, err = c.retry(ctx, g)
@@ -183,11 +204,11 @@ func (c *routedCall[S]) retry(ctx context.Context, g *gate) (waitAt *gate, err e
 }
 
 // try runs or forwards the call once. If the call has not run and must wait, try returns the gate.
-// Otherwise err is the result of Do. probed is the gate that has chosen the call as a probe, or
+// Otherwise err is the result of route. probed is the gate that has chosen the call as a probe, or
 // nil.
 func (c *routedCall[S]) try(ctx context.Context, probed *gate) (waitAt *gate, err error) {
 	if s := c.servers[c.partition].Load(); s != nil {
-		if err := s.do(ctx, c.key, c.local); !errors.Is(err, ErrNotOwner) {
+		if err := c.runHere(ctx, s); !errors.Is(err, ErrNotOwner) {
 			return nil, err
 		}
 	}
@@ -198,7 +219,7 @@ func (c *routedCall[S]) try(ctx context.Context, probed *gate) (waitAt *gate, er
 		return nil, err
 	case to.gate != nil && to.gate != probed:
 		return to.gate, nil
-	case to.owner.Token == 0 || c.awaitsServe(to.owner):
+	case to.entry == nil || c.awaitsServe(to.owner):
 		return t.closeGate(c.partition), nil
 	}
 
@@ -258,8 +279,10 @@ func (c *routedCall[S]) noOwnerErr(ctx context.Context, g *gate) error {
 		// The refusal is not wrapped, so that the caller cannot mistake this for ErrNotOwner.
 		return fmt.Errorf("%w; the last forward returned: %v; the owner %q may be unreachable at that address, or %s",
 			err, last.err, last.owner.Value, hint)
-	case known.owner.Token != 0:
+	case known.entry != nil:
 		return fmt.Errorf("%w; its lease belongs to %q, which %s", err, known.owner.Value, hint)
+	case known.owner.Token != 0:
+		return fmt.Errorf("%w; its last known holder, %v, is not on the roster", err, known.owner.Process)
 	}
 	return err
 }

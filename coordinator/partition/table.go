@@ -61,8 +61,8 @@ func startTable(s *Set) *table {
 
 // A route is what a table knows of one partition.
 type route struct {
-	owner Owner        // its token is zero if none is known, or if it has left the roster
-	entry *rosterEntry // of owner
+	owner Owner        // the last one that is known, or zero
+	entry *rosterEntry // of owner; nil if that is not on the roster, and so must get no call
 	gate  *gate        // nil unless it is closed
 }
 
@@ -76,13 +76,8 @@ func (t *table) route(p int) (route, error) {
 	case t.rosterErr != nil:
 		return route{}, t.rosterErr
 	}
-	found := route{gate: t.closedGate(p)}
 	owner := t.owners[p]
-	if entry := t.roster[owner.identity()]; entry != nil {
-		found.owner = owner
-		found.entry = entry
-	}
-	return found, nil
+	return route{owner: owner, entry: t.roster[owner.identity()], gate: t.closedGate(p)}, nil
 }
 
 // closedGate returns the gate of partition p, or nil if calls may pass. The caller holds mu.
@@ -153,15 +148,17 @@ func (t *table) hurryGates() {
 
 // setOwner stores the result of a lookup. The caller holds mu.
 //
+// A key is free between two terms, so a partition without an owner keeps its last one, which the
+// gate goes on probing. Otherwise a router that then lost the cluster could not reach an owner that
+// serves.
+//
 // Only another process makes the probes and lookups frequent again. A new token does not, because
-// work that keeps failing gets one for each attempt. Its key is free between two attempts, so a
-// partition without an owner keeps the identity of its last one, with a zero token.
+// work that keeps failing gets one for each term.
 func (t *table) setOwner(p int, owner Owner) {
-	last := t.owners[p]
 	if owner.Token == 0 {
-		owner = Owner{Value: last.Value, Process: last.Process}
+		return
 	}
-	isNew := owner.identity() != last.identity()
+	isNew := owner.identity() != t.owners[p].identity()
 	t.owners[p] = owner
 	if g := t.closedGate(p); g != nil && isNew {
 		wait.Notify(g.changed)

@@ -11,7 +11,7 @@ import (
 type Partitions struct {
 	Owned    atomic.Int64  // partitions whose leases the process holds
 	Moves    atomic.Uint64 // partitions that it has taken, not counting restarts of their work
-	Failures atomic.Uint64 // calls of work that failed, returned early or lost their leases
+	Failures atomic.Uint64 // terms that failed, returned early or lost their leases
 
 	LocalCalls     atomic.Uint64 // routed calls that ran in this process
 	ForwardedCalls atomic.Uint64 // those that it forwarded, and that were not refused
@@ -19,6 +19,8 @@ type Partitions struct {
 
 	WaitingForOwner atomic.Int64 // routed calls whose partition nobody serves
 	WaitingForKey   atomic.Int64 // routed calls that wait for their key's turn
+
+	observers atomic.Pointer[[]CallObserver] // replaced under mu
 
 	mu   sync.Mutex
 	runs map[RunID]*Run

@@ -4,6 +4,7 @@ import (
 	"net"
 	"sync"
 
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/internal/netstream"
 )
 
@@ -20,7 +21,8 @@ const (
 
 // An Address is the address that a process advertises. It is safe for concurrent use.
 type Address struct {
-	port string
+	port    string
+	changed wait.Signal
 
 	mu      sync.Mutex
 	address string
@@ -45,6 +47,9 @@ func (a *Address) String() string {
 	return a.address
 }
 
+// Changed returns a channel that is closed when the address is next set.
+func (a *Address) Changed() <-chan struct{} { return a.changed.Next() }
+
 // offer sets the address if it has a better source than the present one, and reports whether it
 // did.
 func (a *Address) offer(address string, source addressSource) bool {
@@ -58,6 +63,7 @@ func (a *Address) offer(address string, source addressSource) bool {
 	}
 	a.address = address
 	a.source = source
+	a.changed.Broadcast()
 	return true
 }
 

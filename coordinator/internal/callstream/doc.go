@@ -1,0 +1,37 @@
+// Package callstream carries the calls of a partition.Service between processes, on the cluster's
+// port. It never repeats a request, and it tells whether a failed one may have arrived.
+//
+// Each process has one [Hub]. A caller keeps one netstream.Stream to each service of each owner, and
+// all its calls share that stream.
+//
+// # Wire format
+//
+// The data of the handshake is a hello. The listener accepts it only if it is the node that the
+// hello names, in the cluster that it names. An address alone would not do, because another process
+// or deployment can get the address of an owner that has crashed.
+//
+// A frame is a sequence of CBOR messages: [Request]s from the dialer, and [Answer]s from the
+// listener. An answer has the ID of its request, and answers can come in any order. Unknown keys
+// are ignored. Package wire has the rules for changing a message.
+//
+// # Closing a stream
+//
+// Only the dialer knows whether a request is on its way. If the listener closed a healthy stream,
+// the caller of that request could not know that it has not run. So:
+//
+//  1. A listener that stops sends an answer with the ID 0, and goes on answering.
+//  2. The dialer retires the stream: it puts no further call on it.
+//  3. The dialer closes the stream once no call waits for an answer.
+//
+// A frozen dialer would never do that, so the listener closes the stream after closeTimeout.
+//
+// A stream also breaks when a certificate expires. Before that, the dialer opens another one, and
+// retires the first.
+//
+// # Memory
+//
+// A process has one budget for the calls that it makes, and one for the calls that it has accepted
+// and their answers. A call that does not fit is refused. Large messages cannot use the last
+// quarter of a budget, and small messages overtake them on a stream. So they cannot stall the small
+// ones.
+package callstream
