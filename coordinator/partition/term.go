@@ -152,6 +152,10 @@ func (r *runner) report(c *claim, t *term, lease *coordinator.Lease, err error) 
 // the next will fail too. It exceeds the time after which Linux gives up connecting.
 const maxRepeatedFailure = 3 * time.Minute
 
+// slowLoad is the time of a load above which a key that keeps failing makes its partition idle.
+// That key is held back for holdTime, so the others are then served for less than a tenth of the time.
+const slowLoad = 10 * holdTime
+
 // A trial is how long a partition's next term must last for the metrics to count it as working.
 // The zero value counts it at once.
 //
@@ -166,10 +170,12 @@ type trial struct {
 func (t *trial) update(ended *term, lasted time.Duration) {
 	expectsFailure := lasted <= maxRepeatedFailure
 	if failure := ended.failure.Load(); failure != nil {
-		// One bad call does not make its partition idle, even if its caller repeats it. The
-		// partition is at fault only if one key after another fails soon after a load, and no call
-		// succeeds.
-		expectsFailure = failure.key != t.failedKey && failure.isEarly && !ended.succeeded.Load()
+		// One bad call does not make its partition idle, even if its caller repeats it. Calls that
+		// fail soon after a load do so if they leave the other keys hardly any time. That is so if
+		// one key after another fails and no call succeeds, or if each load is slow.
+		everyKeyFails := failure.key != t.failedKey && !ended.succeeded.Load()
+		loadTime := lasted - time.Since(ended.loaded)
+		expectsFailure = failure.isEarly && (everyKeyFails || loadTime > slowLoad)
 		t.failedKey = failure.key
 	}
 	if expectsFailure {
