@@ -207,11 +207,11 @@ func TestBench_Routed(t *testing.T) {
 	out := t.TempDir()
 	names := []string{
 		"routed-1", "routed-256", "locked-16", "update-16-routed", "update-16-lock", "update-16-advisory",
-		"update-hot-column", "remote-1-column",
+		"update-hot-column", "remote-1-column", "calls-16-tls", "calls-16-1MB", "routed-flood",
 	}
 	require.NoError(t, bench(t.Context(), []string{
 		"-peers", "palisade", "-only", strings.Join(names, ",") + ",busy-70pct-routed", "-rounds", "1", "-busy-for", "1s",
-		"-dir", postgresDir(t), "-out", out,
+		"-long-rounds", "1", "-dir", postgresDir(t), "-out", out,
 	}))
 	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
 	require.NoError(t, err)

@@ -226,8 +226,10 @@ func contentionTargets() []target {
 	return list
 }
 
-// routedTargets returns the targets of empty routed calls, against a lock for each call.
+// routedTargets returns the targets of empty routed calls, against a lock for each call, and against
+// a build that forwards them over HTTP.
 func routedTargets() []target {
+	overHTTP := map[int]float64{1: 1.3, 16: 2, 256: 3} // by the number of workers
 	var list []target
 	for _, workers := range suite.RoutedWorkers {
 		routed := fmt.Sprint("routed-", workers)
@@ -236,13 +238,14 @@ func routedTargets() []target {
 		list = append(list,
 			target{text: routed + ": throughput / etcd", value: value, by: rate(locked, "etcd"), limit: 8, atLeast: true},
 			target{text: routed + ": throughput / Redis", value: value, by: rate(locked, "redis"), limit: 1.5, atLeast: true},
+			target{text: routed + ": throughput / previous build, if that is 6163c981", value: value, by: rate(routed, "previous"), limit: overHTTP[workers], atLeast: true},
 		)
 	}
 	return list
 }
 
 // updateTargets returns the targets of routed updates with a fence column, against an advisory
-// lock. With a delay, they apply where round trips limit the rate, and not the processors.
+// lock. With a delay, they apply only where round trips limit the rate, and not the processors.
 func updateTargets() []target {
 	toAdvisory := func(family string, load suite.CallLoad, limit float64) target {
 		column := load.Name(family, driver.ColumnUpdate)
@@ -252,7 +255,11 @@ func updateTargets() []target {
 	}
 	var loopback, remote []target
 	for _, load := range suite.UpdateLoads {
-		loopback = append(loopback, toAdvisory("update", load, 1))
+		limit := 1.0
+		if load.Workers == slices.Max(suite.RoutedWorkers) {
+			limit = 2
+		}
+		loopback = append(loopback, toAdvisory("update", load, limit))
 		if load.Workers == 1 || load.Hot {
 			remote = append(remote, toAdvisory("remote", load, 2))
 		}

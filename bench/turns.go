@@ -89,7 +89,7 @@ func (r *run) planComparisons(systems []driver.Driver) []comparison {
 
 // previousFamilies are the workloads that an earlier build runs. The others also use this build's
 // clients.
-var previousFamilies = []string{"own", "one", "many", "hold", "tls", "async", "holder", "leader", "frozen", "bandwidth", "delay", "idle", "busy"}
+var previousFamilies = []string{"own", "one", "many", "hold", "tls", "async", "holder", "leader", "frozen", "bandwidth", "delay", "idle", "busy", "routed"}
 
 // planMeasurements returns a measurement of w for each system and baseline that runs it.
 func (r *run) planMeasurements(w suite.Workload, systems []driver.Driver) []*measurement {
@@ -107,8 +107,6 @@ func (r *run) planMeasurements(w suite.Workload, systems []driver.Driver) []*mea
 		case otherGroups && !slices.Contains([]string{"own", "one", "many", "hold"}, w.Family()):
 			// Other numbers of groups are compared only for their throughput.
 		case previous && !slices.Contains(previousFamilies, w.Family()):
-		case previous && w.Routed:
-			// An earlier build may have no router.
 		case w.Systems != nil && !slices.Contains(w.Systems, kind):
 		case w.TLS && !slices.Contains([]string{"palisade", "clients", "etcd"}, kind):
 			r.skip(Skip{System: name, Workload: w.Name, Reason: "the driver has no TLS"})

@@ -60,8 +60,8 @@ type Config struct {
 	// the leader. The workers of ZooKeeper, Redis and PostgreSQL always have their own.
 	ClientPerWorker bool
 	// Delay is the time for which proxies hold back data between Palisade members, in each
-	// direction. Zero means no proxies. With Routed, it also applies to forwarded calls, and to the
-	// members' connections to PostgreSQL.
+	// direction. Zero means no proxies. With Routed, it also applies to the members' connections to
+	// PostgreSQL.
 	Delay time.Duration
 	// LogBandwidth limits the Raft log of each Palisade member, in bytes per second. Zero means
 	// no limit.

@@ -11,7 +11,7 @@ import (
 	"github.com/palisade-go/palisade/bench/process"
 )
 
-// This file controls a cluster with Config.Routed. palisade_router.go has the members' side.
+// This file controls a cluster with Config.Routed. palisade_service.go has the members' side.
 
 // Call is what a worker of such a cluster does in place of an acquire, for one of
 // loadgen.AccountCount accounts.
@@ -20,6 +20,8 @@ type Call string
 // The kinds of Call. An update increments the account's row in PostgreSQL.
 const (
 	RoutedCount    Call = "count"    // the owner increments a counter in memory
+	KilobyteCount  Call = "1kB"      // RoutedCount with an argument of 1,000 bytes
+	MegabyteCount  Call = "1MB"      // RoutedCount with an argument of a million bytes
 	RoutedUpdate   Call = "routed"   // RoutedCount around an update with Guard.DoConcurrent
 	ColumnUpdate   Call = "column"   // RoutedCount around one statement that checks a fence column
 	LockedUpdate   Call = "lock"     // an update with sqlfence.Fence, under a new lease
@@ -35,7 +37,7 @@ const UpdatePrefix = "account"
 func (c Call) IsRouted() bool { return c != LockedUpdate && c != AdvisoryUpdate }
 
 // IsUpdate reports whether the call needs PostgreSQL.
-func (c Call) IsUpdate() bool { return c != RoutedCount && c != routedNothing }
+func (c Call) IsUpdate() bool { return !c.IsRouted() || c == RoutedUpdate || c == ColumnUpdate }
 
 // Caller is a Cluster that supports the routed and update workloads, given Config.Routed.
 type Caller interface {
@@ -44,6 +46,8 @@ type Caller interface {
 	// CheckCalls returns an error unless each call since SelectCall has taken effect once, and the
 	// routed calls for each account took turns. It returns the fraction that was not forwarded.
 	CheckCalls(ctx context.Context, call Call) (local float64, err error)
+	// Tenants returns the means to add clients to the cluster.
+	Tenants() Sharer
 }
 
 // Tally holds a member's counts since SelectCall.
@@ -54,7 +58,7 @@ type Tally struct {
 	Counters [loadgen.AccountCount]uint64
 }
 
-// startRouters starts a router in each member, and waits until their shares are even.
+// startRouters starts a Service in each member, and waits until their shares are even.
 func (c *palisadeCluster) startRouters(ctx context.Context) error {
 	for _, node := range c.nodes {
 		if err := node.Call(ctx, "StartRouter", c.delay, &process.Empty{}); err != nil {
@@ -76,6 +80,9 @@ func (c *palisadeCluster) startRouters(ctx context.Context) error {
 		time.Sleep(settleInterval)
 	}
 }
+
+// Tenants implements Caller.
+func (c *palisadeCluster) Tenants() Sharer { return &palisadeClientCluster{members: c} }
 
 // SelectCall implements Caller.
 func (c *palisadeCluster) SelectCall(ctx context.Context, call Call) error {

@@ -2,9 +2,12 @@ package suite
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/loadgen"
@@ -15,6 +18,12 @@ var LocalCalls = Metric{"local calls", "%", false}
 
 // RoutedWorkers lists the numbers of workers of the routed and locked workloads.
 var RoutedWorkers = []int{1, 16, 256}
+
+// RoutedFlood is the name of the workload that measures locks during a flood of empty calls.
+const RoutedFlood = "routed-flood"
+
+// largeCallWorkers is the most workers that send a megabyte each.
+const largeCallWorkers = 16
 
 // LinkDelay is the delay of each link in the remote workloads, in each direction.
 const LinkDelay = 500 * time.Microsecond
@@ -56,7 +65,64 @@ func routedWorkloads() []Workload {
 		routed := calls(fmt.Sprint("routed-", workers), "empty routed calls", CallLoad{Workers: workers}, driver.RoutedCount)
 		list = append(list, routed.comparedWith(own), locked(workers).comparedWith(own))
 	}
-	return slices.Concat(list, updates("update", 0), updates("remote", LinkDelay))
+	list = append(list, callFlood(RoutedFlood, driver.RoutedCount))
+	return slices.Concat(list, callVariants(), updates("update", 0), updates("remote", LinkDelay))
+}
+
+// callVariants returns the workloads that differ from those of empty routed calls in one respect,
+// and share their rounds.
+func callVariants() []Workload {
+	var list []Workload
+	for _, workers := range RoutedWorkers {
+		load := CallLoad{Workers: workers}
+		withTLS := calls(load.Name("calls", "tls"), "empty routed calls with mutual TLS", load, driver.RoutedCount)
+		withTLS.TLS = true
+		variants := []Workload{withTLS, withArgument(load, driver.KilobyteCount)}
+		if workers <= largeCallWorkers {
+			variants = append(variants, withArgument(load, driver.MegabyteCount))
+		}
+		for _, w := range variants {
+			list = append(list, w.comparedWith(Own(workers).Name))
+		}
+	}
+	return append(list, callFlood("calls-flood-1MB", driver.MegabyteCount).comparedWith(RoutedFlood))
+}
+
+func withArgument(load CallLoad, call driver.Call) Workload {
+	return calls(load.Name("calls", call), fmt.Sprint("routed calls with an argument of ", call), load, call)
+}
+
+// callFlood returns a workload that measures one client's locks while the members make calls as
+// fast as they can. It fails if a member loses a partition.
+func callFlood(name string, call driver.Call) Workload {
+	load := CallLoad{Workers: slices.Max(RoutedWorkers)}
+	if call == driver.MegabyteCount {
+		load.Workers = largeCallWorkers
+	}
+	measure := func(ctx context.Context, t Trial) (Values, error) {
+		flood := t
+		flood.Duration = t.Flood + 2*noisyWarmup // outlasts the client's pairs
+		var flooding errgroup.Group
+		var calls Values
+		flooding.Go(func() (err error) {
+			calls, err = measureCalls(ctx, flood, load, call)
+			return err
+		})
+		v, err := measureNoisy(ctx, t.Cluster.(driver.Caller).Tenants(), "", t.key(name), t.Flood)
+		if err := errors.Join(err, flooding.Wait()); err != nil {
+			return nil, err
+		}
+		v.set(FloodCompleted, calls[PairsPerSecond.Name])
+		return v, nil
+	}
+	return Workload{
+		Name:        name,
+		Description: fmt.Sprintf("a client runs %d pairs/s, while %v make routed calls of the kind %s", noisyPairsPerSecond, load, call),
+		Systems:     membersOnly,
+		Routed:      true,
+		Long:        true,
+		Measure:     measure,
+	}
 }
 
 // updates returns a family of workloads that update rows, over links with the given delay. Those

@@ -3,12 +3,8 @@ package driver
 import (
 	"context"
 	"database/sql"
-	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
-	"net"
-	"net/http"
 	"path"
 	"runtime"
 	"strconv"
@@ -30,24 +26,34 @@ import (
 
 const (
 	routedPartitions = 64
-	// forwardConnections limits the idle connections to each member. It suffices for all workers.
-	forwardConnections = 256
 	// databaseConnections is the size of each member's pool.
 	databaseConnections = 32
 )
+
+// argumentBytes has the length of each routed call's argument.
+var argumentBytes = map[Call]int{
+	routedNothing: 0,
+	RoutedCount:   0,
+	RoutedUpdate:  0,
+	ColumnUpdate:  0,
+	KilobyteCount: 1000,
+	MegabyteCount: 1000 * 1000,
+}
 
 // accountService makes the calls of a member's workers, and runs those for its own accounts.
 // It is a loadgen.Locker whose Acquire makes a whole call, and which all workers share.
 type accountService struct {
 	node    *coordinator.Coordinator
-	router  *partition.Router[*coordinator.Lease]
-	dialer  DelayDialer // for forwarded calls and the database
-	client  *http.Client
-	running context.Context // its cause says why Run or the server has stopped
-	share   atomic.Int64    // number of partitions
+	id      coordinator.NodeID
+	set     *partition.Set
+	methods map[Call]partition.Method[string, coordinator.NodeID] // each returns the ID of the owner
+	dialer  DelayDialer                                           // for the database
+	running context.Context                                       // its cause says why Run has stopped
+	leases  [routedPartitions]atomic.Pointer[coordinator.Lease]   // the last one of each partition
 
 	// These change only between turns.
 	selected Call
+	argument string
 	db       *sql.DB
 	guard    *sqlfence.Guard[*sql.Tx]
 
@@ -59,23 +65,24 @@ type accountService struct {
 // StartRouter serves a share of the accounts until the process exits. From then on, the node's
 // workers and its application make calls instead of pairs. delay is Config.Delay.
 func (n *palisadeNode) StartRouter(delay time.Duration, _ *process.Empty) error {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return err
-	}
 	running, stop := context.WithCancelCause(context.Background())
-	set := partition.New(n.node, "accounts", routedPartitions)
-	dialer := DelayDialer{Delay: delay}
-	transport := &http.Transport{DialContext: dialer.DialContext, MaxIdleConnsPerHost: forwardConnections}
 	s := &accountService{
 		node:    n.node,
-		router:  partition.NewRouter[*coordinator.Lease](set),
-		dialer:  dialer,
-		client:  &http.Client{Transport: transport},
+		id:      n.node.Status().NodeID,
+		set:     partition.New(n.node, "accounts", routedPartitions),
+		methods: map[Call]partition.Method[string, coordinator.NodeID]{},
+		dialer:  DelayDialer{Delay: delay},
 		running: running,
 	}
-	go func() { stop(http.Serve(listener, s)) }()
-	go func() { stop(set.Run(running, listener.Addr().String(), s.work)) }()
+	service := partition.NewService[*coordinator.Lease](s.set, partition.ServiceConfig{})
+	for call := range argumentBytes {
+		handler := func(ctx context.Context, lease *coordinator.Lease, key, _ string) (coordinator.NodeID, error) {
+			return s.id, s.handle(ctx, call, key, lease)
+		}
+		s.methods[call] = service.Handle(string(call), handler)
+	}
+	go func() { stop(service.Run(running, s.load)) }()
+
 	n.accounts = s
 	n.Workers = loadgen.NewPool(func(context.Context) (loadgen.Locker, error) { return s, nil })
 	n.call = func(ctx context.Context) error {
@@ -86,7 +93,11 @@ func (n *palisadeNode) StartRouter(delay time.Duration, _ *process.Empty) error 
 
 // Share reports the number of partitions that the node serves.
 func (n *palisadeNode) Share(_ process.Empty, share *int) error {
-	*share = int(n.accounts.share.Load())
+	for p := range routedPartitions {
+		if n.accounts.heldLease(p) != nil {
+			*share++
+		}
+	}
 	return context.Cause(n.accounts.running)
 }
 
@@ -115,11 +126,11 @@ func (n *palisadeNode) ConnectDatabase(url string, _ *process.Empty) error {
 func (s *accountService) raiseFences(ctx context.Context) error {
 	const raise = `UPDATE account SET last_fence = $2 WHERE id = $1 AND last_fence <= $2`
 	for account := range loadgen.AccountCount {
-		key := loadgen.AccountKey(UpdatePrefix, account)
-		err := s.router.DoLocal(ctx, key, func(ctx context.Context, lease *coordinator.Lease) error {
-			return sqlfence.RequireRowsAffected(s.db.ExecContext(ctx, raise, account, lease.Token()))
-		})
-		if err != nil && !errors.Is(err, partition.ErrNotOwner) {
+		lease := s.heldLease(s.set.Of(loadgen.AccountKey(UpdatePrefix, account)))
+		if lease == nil {
+			continue
+		}
+		if err := sqlfence.RequireRowsAffected(s.db.ExecContext(ctx, raise, account, lease.Token())); err != nil {
 			return err
 		}
 	}
@@ -130,6 +141,7 @@ func (s *accountService) raiseFences(ctx context.Context) error {
 func (n *palisadeNode) SelectCall(call Call, _ *process.Empty) error {
 	s := n.accounts
 	s.selected = call
+	s.argument = strings.Repeat("x", argumentBytes[call])
 	s.returned.Store(0)
 	s.forwarded.Store(0)
 	for i := range s.counters {
@@ -149,11 +161,18 @@ func (n *palisadeNode) Tally(_ process.Empty, t *Tally) error {
 	return nil
 }
 
-// work is the function for Run. A partition's state is its lease.
-func (s *accountService) work(ctx context.Context, _ int, lease *coordinator.Lease) error {
-	s.share.Add(1)
-	defer s.share.Add(-1)
-	return s.router.Serve(ctx, lease, lease)
+// load is the function for Run. A partition's state is its lease.
+func (s *accountService) load(_ context.Context, p int, lease *coordinator.Lease) (*coordinator.Lease, error) {
+	s.leases[p].Store(lease)
+	return lease, nil
+}
+
+// heldLease returns the lease of partition p, or nil if this member does not own it.
+func (s *accountService) heldLease(p int) *coordinator.Lease {
+	if lease := s.leases[p].Load(); lease != nil && lease.Held() {
+		return lease
+	}
+	return nil
 }
 
 func (s *accountService) Acquire(ctx context.Context, keys []string) (err error) {
@@ -176,38 +195,38 @@ func (*accountService) Close() error                  { return nil }
 
 // route runs a call in the member that owns key.
 func (s *accountService) route(ctx context.Context, call Call, key string) error {
-	forward := func(ctx context.Context, owner partition.Owner) error { return s.forward(ctx, owner.Value, call, key) }
-	return s.router.Do(ctx, key, s.local(call, key), forward)
+	owner, err := s.methods[call](ctx, key, s.argument)
+	if err == nil && owner != s.id {
+		s.forwarded.Add(1)
+	}
+	return err
 }
 
-// local returns the function that runs a call at its owner.
+// handle runs a call at its owner.
 //
-// The function reads the account's counter, lets other goroutines run, and then stores the next
-// value. If a second call for the account ran in between, both store the same value, and
-// checkCounters fails. An atomic increment would hide that overlap, and without the yield it would
-// be too rare to see.
-func (s *accountService) local(call Call, key string) func(context.Context, *coordinator.Lease) error {
-	return func(ctx context.Context, lease *coordinator.Lease) error {
-		if call == routedNothing {
-			return nil
-		}
-		account, err := accountOf(key)
-		if err != nil {
-			return err
-		}
-		count := s.counters[account].Load()
-		switch call {
-		case RoutedUpdate:
-			err = s.update(ctx, DoConcurrent, key, lease)
-		case ColumnUpdate:
-			const write = `UPDATE account SET balance = $2 WHERE id = $1 AND last_fence = $3`
-			err = sqlfence.RequireRowsAffected(s.db.ExecContext(ctx, write, account, count+1, lease.Token()))
-		default:
-			runtime.Gosched()
-		}
-		s.counters[account].Store(count + 1)
+// It reads the account's counter, lets other goroutines run, and then stores the next value. If a
+// second call for the account ran in between, both store the same value, and checkCounters fails.
+// An atomic increment would hide that overlap, and without the yield it would be too rare to see.
+func (s *accountService) handle(ctx context.Context, call Call, key string, lease *coordinator.Lease) error {
+	if call == routedNothing {
+		return nil
+	}
+	account, err := accountOf(key)
+	if err != nil {
 		return err
 	}
+	count := s.counters[account].Load()
+	switch call {
+	case RoutedUpdate:
+		err = s.update(ctx, DoConcurrent, key, lease)
+	case ColumnUpdate:
+		const write = `UPDATE account SET balance = $2 WHERE id = $1 AND last_fence = $3`
+		err = sqlfence.RequireRowsAffected(s.db.ExecContext(ctx, write, account, count+1, lease.Token()))
+	default:
+		runtime.Gosched()
+	}
+	s.counters[account].Store(count + 1)
+	return err
 }
 
 // update increments the balance of key's account. Only DoConcurrent needs held.
@@ -223,42 +242,3 @@ func (s *accountService) update(ctx context.Context, p Protection, key string, h
 
 // accountOf returns the number at the end of a key of loadgen.Accounts.
 func accountOf(key string) (int, error) { return strconv.Atoi(path.Base(key)) }
-
-// forward sends a call to the member at address, as a POST whose body is the key.
-func (s *accountService) forward(ctx context.Context, address string, call Call, key string) error {
-	url := "http://" + address + "/" + string(call)
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, strings.NewReader(key))
-	if err != nil {
-		return err
-	}
-	response, err := s.client.Do(request)
-	if err != nil {
-		return err
-	}
-	defer response.Body.Close()
-	text, err := io.ReadAll(response.Body)
-	switch response.StatusCode {
-	case http.StatusOK:
-		s.forwarded.Add(1)
-		return err
-	case http.StatusMisdirectedRequest:
-		return partition.ErrNotOwner
-	default:
-		return fmt.Errorf("%s: %s", response.Status, text)
-	}
-}
-
-// ServeHTTP runs a call that another member has forwarded.
-func (s *accountService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	body, err := io.ReadAll(r.Body)
-	if err == nil {
-		key := string(body)
-		err = s.router.DoLocal(r.Context(), key, s.local(Call(path.Base(r.URL.Path)), key))
-	}
-	switch {
-	case errors.Is(err, partition.ErrNotOwner):
-		w.WriteHeader(http.StatusMisdirectedRequest)
-	case err != nil:
-		http.Error(w, err.Error(), http.StatusInternalServerError)
-	}
-}
