@@ -2,7 +2,7 @@ package main
 
 import (
 	"context"
-	"encoding/json"
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -19,7 +19,7 @@ const (
 
 var validName = regexp.MustCompile(`^[\w.-]{1,64}$`)
 
-// A call adds Cents to an account, or reads its balance if Cents is 0.
+// A call adds Cents to an account, or reads its balance if it has neither ID nor Cents.
 type call struct {
 	Account string `json:"account"`
 	ID      string `json:"id"` // the same in every retry
@@ -33,6 +33,8 @@ func (c call) validate() error {
 	switch {
 	case !validName.MatchString(c.Account):
 		return fmt.Errorf("account must match %v", validName)
+	case c.isRead() && c.ID != "":
+		return errors.New("a call with an id needs cents other than 0; to read the balance, omit the id")
 	case !c.isRead() && !validName.MatchString(c.ID):
 		return fmt.Errorf("id must match %v", validName)
 	case c.Cents < -maxCents || c.Cents > maxCents:
@@ -47,12 +49,25 @@ type answer struct {
 	text   string
 }
 
-// failure returns the answer for the error of a call.
+// do runs c, in whichever process owns its account.
+func (s *service) do(ctx context.Context, c call) answer {
+	ctx, cancel := context.WithTimeout(ctx, routeTimeout)
+	defer cancel()
+	balance, err := s.apply(ctx, c.Account, c)
+	if err != nil {
+		return failure(err)
+	}
+	return answer{http.StatusOK, fmt.Sprint(balance)}
+}
+
+// failure returns the answer for the error of a call. It has none of the error's text, which can
+// come from the database.
 func failure(err error) answer {
+	isUnknown := errors.Is(err, token.ErrUnknownOutcome)
 	switch {
-	case errors.Is(err, errInsufficientFunds):
+	case !isUnknown && errors.Is(err, errInsufficientFunds):
 		return answer{http.StatusConflict, errInsufficientFunds.Error()}
-	case errors.Is(err, token.ErrIdempotencyKeyReused):
+	case !isUnknown && errors.Is(err, token.ErrIdempotencyKeyReused):
 		return answer{http.StatusUnprocessableEntity, "this id was used for another amount"}
 	case !errors.Is(err, context.Canceled):
 		slog.Warn("call failed", "err", err)
@@ -62,26 +77,21 @@ func failure(err error) answer {
 
 func (s *service) handler() http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("POST /calls", handle(s.do))
-	mux.Handle("POST /forwarded", handle(s.doForwarded))
+	mux.HandleFunc("POST /calls", s.serveCall)
 	return mux
 }
 
-func handle(do func(context.Context, call) answer) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		var c call
-		decoder := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBodyBytes))
-		decoder.DisallowUnknownFields()
-		err := decoder.Decode(&c)
-		if err == nil {
-			err = c.validate()
-		}
-		if err != nil {
-			http.Error(w, err.Error(), http.StatusBadRequest)
-			return
-		}
-		result := do(r.Context(), c)
-		w.WriteHeader(result.status)
-		fmt.Fprintln(w, result.text)
+func (s *service) serveCall(w http.ResponseWriter, r *http.Request) {
+	var c call
+	err := json.UnmarshalRead(http.MaxBytesReader(w, r.Body, maxBodyBytes), &c, json.RejectUnknownMembers(true))
+	if err == nil {
+		err = c.validate()
 	}
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	result := s.do(r.Context(), c)
+	w.WriteHeader(result.status)
+	fmt.Fprintln(w, result.text)
 }

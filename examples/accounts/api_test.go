@@ -4,54 +4,74 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"io"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"strings"
+	"sync"
 	"testing"
-	"testing/synctest"
-	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/partition"
 	"github.com/palisade-go/palisade/examples/accounts/internal/dbtest"
-	"github.com/palisade-go/palisade/internal/memnet"
-	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// startService starts a service in this process. stop ends its Run.
-func startService(t *testing.T, cluster *locktest.Cluster, db *sql.DB, count int) (s *service, stop func()) {
-	store, err := openStore(t.Context(), db, count)
-	require.NoError(t, err)
-	s = newService(cluster.AddClient().Coordinator(), store)
-	server := httptest.NewServer(s.handler())
-	t.Cleanup(server.Close)
+// A testService is a service of the column ledger.
+type testService struct {
+	*service
+	store *store
+	stop  func() // ends its Run
 
-	ctx, cancel := context.WithCancel(t.Context())
-	returned := make(chan struct{})
-	go func() {
-		defer close(returned)
-		_ = s.set.Run(ctx, server.Listener.Addr().String(), s.work)
-	}()
-	stop = func() {
-		cancel()
-		<-returned
-	}
-	t.Cleanup(stop)
-	return s, stop
+	mu     sync.Mutex
+	loaded map[int]*ledger // the last one of each partition
 }
 
-// startPair starts the owner of a single partition, and a service that only forwards to it. It
+// own runs s until stop is called or the test ends.
+func own(t *testing.T, s *service) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { _ = s.own(ctx) })
+	stop = func() {
+		cancel()
+		running.Wait()
+	}
+	t.Cleanup(stop)
+	return stop
+}
+
+// startService starts a service in the first member of cluster.
+func startService(t *testing.T, cluster *locktest.Cluster, db *sql.DB, count int) *testService {
+	store, err := openStore(t.Context(), db, count)
+	require.NoError(t, err)
+	s := &testService{store: store, loaded: map[int]*ledger{}}
+	s.service = newService(cluster.Node(1).Coordinator(), count, func(ctx context.Context, p int, lease *coordinator.Lease) (accounts, error) {
+		l, err := store.load(ctx, lease.Token())
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.loaded[p] = l
+		return l, err
+	})
+	s.stop = own(t, s.service)
+	return s
+}
+
+// startPair starts the owner of a single partition, and a service in a spare that only calls it. It
 // returns once the partition has loaded.
-func startPair(t *testing.T, db *sql.DB) (owner, other *service) {
+func startPair(t *testing.T, db *sql.DB) (owner *testService, other *service) {
 	cluster := locktest.New(t, 1)
-	owner, _ = startService(t, cluster, db, 1)
+	owner = startService(t, cluster, db, 1)
 	require.Equal(t, balanceOf(0), owner.do(t.Context(), call{Account: "nobody"}))
-	return owner, newService(cluster.AddClient().Coordinator(), owner.store)
+	return owner, newService(cluster.AddNode().Coordinator(), 1, nil)
+}
+
+// ledgerOf returns the ledger with which s serves an account.
+func ledgerOf(t *testing.T, s *testService, account string) *ledger {
+	t.Helper()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.loaded[partition.New(nil, setName, s.store.count).Of(account)]
 }
 
 // balanceOf returns the answer to a call that succeeds.
@@ -82,10 +102,15 @@ func TestAPI(t *testing.T) {
 		{`{"account": "a\u0000"}`, http.StatusBadRequest, "account must match"},
 		{`{"account": "ada", "cents": 1}`, http.StatusBadRequest, "id must match"},
 		{`{"account": "ada", "id": "4", "cents": 9223372036854775807}`, http.StatusBadRequest, "cents must be"},
-		{`{"account": "ada", "id": "4", "cent": 1}`, http.StatusBadRequest, "unknown field"},
+		{`{"account": "ada", "id": "4", "cent": 1}`, http.StatusBadRequest, "unknown object member"},
+		{`{"account": "ada", "id": "4"}`, http.StatusBadRequest, "needs cents"},
+		{`{"account": "ada", "id": "4", "cents": null}`, http.StatusBadRequest, "needs cents"},
+		{`{"account": "ada", "id": "4", "cents": 1, "cents": 2}`, http.StatusBadRequest, "duplicate"},
+		{`{"account": "ada", "id": "4", "cents": 1} {"account": "bob", "id": "4", "cents": 1}`, http.StatusBadRequest, "after top-level value"},
+		{`{"account": "ada"}` + "\r\n", http.StatusOK, "450"},
 	} {
 		response := httptest.NewRecorder()
-		receiver := []*service{owner, other}[i%2]
+		receiver := []*service{owner.service, other}[i%2]
 		receiver.handler().ServeHTTP(response, httptest.NewRequest(http.MethodPost, "/calls", strings.NewReader(test.body)))
 		require.Equal(t, test.status, response.Code, test.body)
 		require.Contains(t, response.Body.String(), test.text, test.body)
@@ -96,97 +121,12 @@ func TestAPI(t *testing.T) {
 	}
 }
 
-// ledgerOf returns the ledger with which s serves an account.
-func ledgerOf(t *testing.T, s *service, account string) (found *ledger) {
-	require.NoError(t, s.router.DoLocal(t.Context(), account, func(_ context.Context, l *ledger) error {
-		found = l
-		return nil
-	}))
-	return found
-}
-
-func TestForward_RepeatsOnlyWhatHasNotRun(t *testing.T) {
-	s := newService(nil, &store{count: 1})
-	deposit := call{Account: "ada", ID: "1", Cents: 1}
-	_, err := s.forward(t.Context(), testutil.ReserveAddrs(t, 1)[0], deposit)
-	require.ErrorIs(t, err, partition.ErrNotOwner)
-
-	// The owner answers one call, and crashes during the next on the same connection.
-	server := httptest.NewUnstartedServer(nil)
-	server.Config.Handler = http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), "ada") {
-			_ = server.Listener.Close()
-			panic(http.ErrAbortHandler)
-		}
-	})
-	server.Start()
-	defer server.Close()
-	address := server.Listener.Addr().String()
-	_, err = s.forward(t.Context(), address, call{Account: "bob"})
-	require.NoError(t, err)
-	_, err = s.forward(t.Context(), address, deposit)
-	require.Error(t, err)
-	require.NotErrorIs(t, err, partition.ErrNotOwner)
-}
-
-func TestForward_ServerOutlastsUnusedConnection(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const address = "owner:8000"
-		const margin = time.Second
-		network := memnet.New(1)
-		listener, err := network.Host(address).Listen(t.Context(), "")
-		require.NoError(t, err)
-		s := newService(nil, &store{count: 1})
-		server := s.newServer()
-		defer server.Close()
-		go func() { _ = server.Serve(listener) }() // returns at Close
-		conn, err := network.Host("sender").Dial(t.Context(), address)
-		require.NoError(t, err)
-		defer conn.Close()
-
-		inPool := s.client.Transport.(*http.Transport).IdleConnTimeout
-		require.NoError(t, conn.SetReadDeadline(time.Now().Add(inPool+margin)))
-		_, err = conn.Read(make([]byte, 1))
-		require.ErrorIs(t, err, os.ErrDeadlineExceeded, "the server has closed a connection that forward may still use")
-	})
-}
-
-func TestForward_FailureIsNot503(t *testing.T) {
+func TestAPI_HidesDatabaseErrors(t *testing.T) {
 	db, _ := dbtest.New(t)
-	owner, other := startPair(t, db)
-	_, err := db.Exec(`ALTER TABLE receipt ADD CHECK (cents <> 13)`)
+	_, other := startPair(t, db)
+	_, err := db.Exec(`ALTER TABLE receipt ADD CONSTRAINT secret CHECK (cents <> 13)`)
 	require.NoError(t, err)
-
-	failing := call{Account: "ada", ID: "1", Cents: 13}
-	require.Equal(t, http.StatusInternalServerError, owner.doForwarded(t.Context(), failing).status)
-	require.Equal(t, http.StatusServiceUnavailable, other.do(t.Context(), failing).status, "the client must learn to retry")
-}
-
-func TestDo_OverloadedAccount(t *testing.T) {
-	t.Parallel()
-	db, _ := dbtest.New(t)
-	owner, other := startPair(t, db)
-
-	// While this call has the account's turn, a local and a forwarded deposit wait for it.
-	err := owner.router.DoLocal(t.Context(), "ada", func(context.Context, *ledger) error {
-		start := time.Now()
-		answers := make(chan answer)
-		for i, s := range []*service{owner, other} {
-			go func() { answers <- s.do(t.Context(), call{Account: "ada", ID: fmt.Sprint(i), Cents: 1}) }()
-		}
-		assert.Equal(t, http.StatusServiceUnavailable, (<-answers).status)
-		assert.Equal(t, http.StatusServiceUnavailable, (<-answers).status)
-		assert.Less(t, time.Since(start), routeTimeout-connectionTimeout-databaseTimeout,
-			"a call that started so late might not be answered")
-		return nil
-	})
-	require.NoError(t, err)
-	require.Equal(t, balanceOf(0), other.do(t.Context(), call{Account: "ada"}))
-}
-
-func TestRun_RefusesUnreachableAddress(t *testing.T) {
-	for _, address := range []string{":8000", "0.0.0.0:8000", "[::]:8000", "[::ffff:0.0.0.0]:8000", "127.0.0.1:0", "[127.0.0.1]:8000", "127.0.0.1:"} {
-		t.Setenv("API_ADDR", address)
-		require.ErrorContains(t, run(t.Context()), "API_ADDR: the other processes cannot reach", address)
-	}
+	failed := other.do(t.Context(), call{Account: "ada", ID: "1", Cents: 13})
+	require.Equal(t, http.StatusServiceUnavailable, failed.status)
+	require.NotContains(t, failed.text, "secret")
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
 	"testing"
 	"time"
 
@@ -25,14 +24,14 @@ func TestChangeCount(t *testing.T) {
 			db, _ := dbtest.New(t)
 			cluster := locktest.New(t, 1)
 
-			old, stop := startService(t, cluster, db, oldCount)
+			old := startService(t, cluster, db, oldCount)
 			paused := map[string]*ledger{} // as if the old process had paused before its writes
 			for i := range accounts {
 				account := fmt.Sprint(i)
 				require.Equal(t, balanceOf(5), old.do(ctx, call{account, "before", 5}))
 				paused[account] = ledgerOf(t, old, account)
 			}
-			stop()
+			old.stop()
 
 			// The old partitions may have higher tokens than the new ones.
 			_, err := db.Exec(`UPDATE account SET last_fence = $1`, token.Max)
@@ -50,7 +49,7 @@ func TestChangeCount(t *testing.T) {
 			_, err = old.store.load(ctx, 1)
 			require.ErrorContains(t, err, "the database has", "a process that resumes must not load")
 
-			s, _ := startService(t, cluster, db, newCount)
+			s := startService(t, cluster, db, newCount)
 			for account, l := range paused {
 				requireBalance(t, 6, l, call{account, "in time", 1})
 				require.Equal(t, balanceOf(5), s.do(ctx, call{account, "before", 5}), "a retry")
@@ -62,17 +61,15 @@ func TestChangeCount(t *testing.T) {
 	}
 }
 
-func TestServe_EndsWithOldCount(t *testing.T) {
+func TestOwn_EndsWithOldCount(t *testing.T) {
 	db, _ := dbtest.New(t)
 	s, err := openStore(t.Context(), db, 4)
 	require.NoError(t, err)
 	_, err = db.Exec(`UPDATE layout SET partitions = 2, generation = generation + 1`)
 	require.NoError(t, err)
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
 
-	old := newService(locktest.New(t, 1).AddClient().Coordinator(), s)
+	old := newService(locktest.New(t, 1).Node(1).Coordinator(), s.count, s.loadAccounts)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	require.ErrorIs(t, old.serve(ctx, listener, listener.Addr().String()), partition.ErrCountMismatch)
+	require.ErrorIs(t, old.own(ctx), partition.ErrCountMismatch)
 }

@@ -7,16 +7,18 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/partition"
+	"github.com/palisade-go/palisade/examples/accounts/guarded"
 	"github.com/palisade-go/palisade/token"
 )
 
 // maxCachedAccounts is the most accounts that one partition keeps in memory.
 const maxCachedAccounts = 10_000
 
-var errInsufficientFunds = errors.New("insufficient funds")
+var errInsufficientFunds = guarded.ErrInsufficientFunds
 
-// A ledger serves the accounts of one partition, under one lease. The router runs one call at a
+// A ledger serves the accounts of one partition, under one lease. The Service runs one call at a
 // time for each account, but calls for different accounts overlap.
 type ledger struct {
 	store *store
@@ -51,20 +53,20 @@ func (s *store) load(ctx context.Context, tok token.Token) (*ledger, error) {
 	return &ledger{store: s, fence: fence{generation, tok}, balances: balances}, nil
 }
 
-// apply runs c, and returns the account's balance after it. If c has already run, it returns the
-// result of that run. Any error that is not marked as unchanged makes the partition load again.
+// loadAccounts is the loadFunc of this ledger.
+func (s *store) loadAccounts(ctx context.Context, _ int, lease *coordinator.Lease) (accounts, error) {
+	return s.load(ctx, lease.Token())
+}
+
+// apply implements accounts.
 func (l *ledger) apply(ctx context.Context, c call) (int64, error) {
 	balance, cached := l.balances.Get(c.Account)
 	if cached && c.isRead() {
 		return balance, nil
 	}
 
-	// If the database is overloaded, refuse the call before it sends anything. A write that timed
-	// out would make the partition load again, and add to the overload.
-	waiting, stopWaiting := context.WithTimeout(ctx, connectionTimeout)
-	defer stopWaiting()
-	if err := l.store.reserve(waiting); err != nil {
-		return 0, partition.Unchanged(err)
+	if err := l.store.reserveForCall(ctx); err != nil {
+		return 0, err
 	}
 	defer l.store.release()
 	ctx, cancel := context.WithTimeout(ctx, databaseTimeout)
@@ -110,7 +112,7 @@ func (l *ledger) write(ctx context.Context, c call, balance int64) (int64, error
 	next := balance + c.Cents
 	outcome := sql.NullInt64{Int64: next, Valid: next >= 0}
 
-	r, err := l.store.write(ctx, l.fence, c, outcome)
+	r, err := l.store.write(ctx, l.fence, c, balance, outcome)
 	if err != nil {
 		// The write may still commit, at any later time. So the partition must load again, with a
 		// new token. The account's next call then raises the fence, which shuts the write out.

@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"log/slog"
 	"math/rand/v2"
 	"net/http"
 	"os"
@@ -23,10 +24,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/partition"
 	"github.com/palisade-go/palisade/examples/accounts/internal/dbtest"
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/transport"
-	"github.com/palisade-go/palisade/transport/certs"
 )
 
 const (
@@ -49,6 +52,7 @@ func TestMain(m *testing.M) {
 
 // A process is one member that runs the service.
 type process struct {
+	name string
 	env  []string
 	addr string
 	cmd  *exec.Cmd
@@ -63,6 +67,9 @@ type deployment struct {
 	db        *sql.DB
 	processes []*process
 	client    http.Client
+	set       *partition.Set // of a client that only reads the owners
+	ca        *tlstest.CA
+	certDir   string
 	// accounts is the number of accounts that the callers use, from account 0.
 	accounts int
 
@@ -73,19 +80,20 @@ type deployment struct {
 	disconnects atomic.Int64
 }
 
-func deploy(t *testing.T) *deployment {
+// deploy starts the processes. Their certificate expires at notAfter, unless that is zero.
+func deploy(t *testing.T, ledger string, notAfter time.Time) *deployment {
 	db, dsn := dbtest.New(t)
 	d := &deployment{T: t, db: db, accounts: accountCount, client: http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: callers}}}
-	certDir := t.TempDir()
-	_, err := certs.Ensure(certDir, certs.Request{Cluster: "accounts", Member: true})
-	require.NoError(t, err)
-	files := certs.Files(certDir, transport.Identity{Member: true})
+	d.ca = tlstest.NewCA(t)
+	d.certDir = t.TempDir()
+	files := d.issue(notAfter)
 	addrs := testutil.ReserveAddrs(t, 6)
 	seeds, apiAddrs := addrs[:3], addrs[3:]
 	for i, addr := range apiAddrs {
-		p := &process{addr: addr, env: []string{
-			serviceVariable + "=1", "DATABASE_URL=" + dsn, "API_ADDR=" + addr,
-			"PALISADE_CLUSTER=accounts", "PALISADE_DIR=" + t.TempDir(), "PALISADE_STORAGE=persistent",
+		name := fmt.Sprint("process-", i)
+		p := &process{name: name, addr: addr, env: []string{
+			serviceVariable + "=1", "DATABASE_URL=" + dsn, "LEDGER=" + ledger, "API_ADDR=" + addr,
+			"PALISADE_CLUSTER=accounts", "PALISADE_NAME=" + name, "PALISADE_DIR=" + t.TempDir(), "PALISADE_STORAGE=persistent",
 			"PALISADE_SEEDS=" + strings.Join(seeds, ","), "PALISADE_LISTEN=" + seeds[i],
 			"PALISADE_CACERT=" + files.CAFile, "PALISADE_CERT=" + files.CertFile, "PALISADE_KEY=" + files.KeyFile,
 			"PALISADE_ELECTION_TIMEOUT=500ms", "PALISADE_MAX_TTL=" + ttl.String(), "PALISADE_TTL=" + ttl.String(),
@@ -100,8 +108,28 @@ func deploy(t *testing.T) *deployment {
 			}
 		})
 	}
+
+	observer, err := coordinator.Connect(t.Context(), coordinator.ClientConfig{
+		Cluster: "accounts", Name: "test", Seeds: seeds, TTL: ttl, Logger: slog.New(slog.DiscardHandler),
+		TLS: d.ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "accounts", Client: "test"}),
+	})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = observer.Close() })
+	d.set = partition.New(observer, setName, partitionCount)
 	d.awaitEvenShares()
 	return d
+}
+
+// deployEach calls test with a deployment of each ledger.
+func deployEach(t *testing.T, test func(*deployment)) {
+	for _, ledger := range ledgers {
+		t.Run(ledger, func(t *testing.T) { test(deploy(t, ledger, time.Time{})) })
+	}
+}
+
+// issue replaces the certificate of the processes.
+func (d *deployment) issue(notAfter time.Time) transport.TLS {
+	return d.ca.Issue(d, d.certDir, tlstest.CertSpec{Cluster: "accounts", Member: true, NotAfter: notAfter})
 }
 
 func (d *deployment) start(p *process) {
@@ -116,9 +144,9 @@ func (d *deployment) start(p *process) {
 func (d *deployment) signal(p *process, s os.Signal) { require.NoError(d, p.cmd.Process.Signal(s)) }
 
 // post returns the answer to c, or the status 0 and the error.
-func (d *deployment) post(ctx context.Context, p *process, path string, c call) answer {
+func (d *deployment) post(ctx context.Context, p *process, c call) answer {
 	body, _ := json.Marshal(c)
-	request, _ := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+p.addr+path, bytes.NewReader(body))
+	request, _ := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+p.addr+"/calls", bytes.NewReader(body))
 	response, err := d.client.Do(request)
 	if err != nil {
 		return answer{0, err.Error()}
@@ -131,34 +159,39 @@ func (d *deployment) post(ctx context.Context, p *process, path string, c call) 
 	return answer{response.StatusCode, strings.TrimSpace(string(text))}
 }
 
-// serves reports whether p runs the calls for an account.
-func (d *deployment) serves(p *process, account string) bool {
-	return d.post(d.Context(), p, "/forwarded", call{Account: account}).status == http.StatusOK
+// owners returns the owner of each partition, which may not have loaded it yet.
+func (d *deployment) owners() (owners []partition.Owner) {
+	testutil.Poll(d, "the owners", func() bool {
+		var err error
+		owners, err = d.set.Owners(d.Context())
+		return err == nil
+	})
+	return owners
 }
 
-// awaitEvenShares waits until every process serves its share.
+// awaitEvenShares waits until every process owns its share, and can read every partition.
 func (d *deployment) awaitEvenShares() {
 	samples := map[int]string{} // an account of each partition
-	set := newService(nil, &store{count: partitionCount}).set
 	for i := range accountCount {
-		samples[set.Of(fmt.Sprint(i))] = fmt.Sprint(i)
+		samples[d.set.Of(fmt.Sprint(i))] = fmt.Sprint(i)
 	}
 	require.Len(d, samples, partitionCount)
 	testutil.Poll(d, "even shares", func() bool {
-		total := 0
+		shares := map[string]int{}
+		for _, owner := range d.owners() {
+			shares[owner.Process.Instance]++
+		}
 		for _, p := range d.processes {
-			served := 0
-			for _, account := range samples {
-				if d.serves(p, account) {
-					served++
-				}
-			}
-			if served < partitionCount/len(d.processes) {
+			if shares[p.name] < partitionCount/len(d.processes) {
 				return false
 			}
-			total += served
+			for _, account := range samples {
+				if d.post(d.Context(), p, call{Account: account}).status != http.StatusOK {
+					return false
+				}
+			}
 		}
-		return total == partitionCount
+		return len(shares) == len(d.processes)
 	})
 }
 
@@ -168,7 +201,7 @@ func (d *deployment) send(ctx context.Context, random *rand.Rand, c call) answer
 		p := d.processes[random.IntN(len(d.processes))]
 		if p.inService.TryRLock() {
 			defer p.inService.RUnlock()
-			return d.post(ctx, p, "/calls", c)
+			return d.post(ctx, p, c)
 		}
 	}
 }
@@ -221,7 +254,7 @@ func (d *deployment) underLoad(events func()) {
 		var stored int64
 		require.NoError(d, d.db.QueryRow(`SELECT coalesce(sum(cents), 0) FROM account WHERE name = $1`, account).Scan(&stored))
 		require.Equal(d, want, stored, account)
-		require.Equal(d, balanceOf(want), d.post(d.Context(), d.processes[0], "/calls", call{Account: account}))
+		require.Equal(d, balanceOf(want), d.post(d.Context(), d.processes[0], call{Account: account}))
 	}
 	d.Logf("%d calls, %d failed requests, %d disconnects", d.calls.Load(), d.failures.Load(), d.disconnects.Load())
 }
@@ -236,7 +269,8 @@ func (d *deployment) awaitCalls() {
 func (d *deployment) ownerOf(account string) (owner, other *process) {
 	var i int
 	testutil.Poll(d, "an owner", func() bool {
-		i = slices.IndexFunc(d.processes, func(p *process) bool { return d.serves(p, account) })
+		name := d.owners()[d.set.Of(account)].Process.Instance
+		i = slices.IndexFunc(d.processes, func(p *process) bool { return p.name == name })
 		return i >= 0
 	})
 	return d.processes[i], d.processes[(i+1)%len(d.processes)]
@@ -249,78 +283,86 @@ func (d *deployment) awaitSuccessor(p *process, account string) {
 	testutil.Poll(d, "a successor", func() bool {
 		ctx, cancel := context.WithTimeout(d.Context(), attemptTimeout)
 		defer cancel()
-		return d.post(ctx, p, "/calls", call{Account: account}).status == http.StatusOK
+		return d.post(ctx, p, call{Account: account}).status == http.StatusOK
 	})
-}
-
-// fences returns the sum of all fences, which changes when any partition has loaded again. It first
-// reads every account, to raise its fence.
-func (d *deployment) fences() (sum string) {
-	_, err := d.db.Exec(`INSERT INTO account SELECT generate_series(0, $1::int - 1), 0, 0, 0 ON CONFLICT DO NOTHING`, accountCount)
-	require.NoError(d, err)
-	for i := range accountCount {
-		require.Equal(d, http.StatusOK, d.post(d.Context(), d.processes[0], "/calls", call{Account: fmt.Sprint(i)}).status)
-	}
-	require.NoError(d, d.db.QueryRow(`SELECT sum(last_fence)::text FROM account`).Scan(&sum))
-	return sum
 }
 
 func TestService_Disconnects(t *testing.T) {
-	d := deploy(t)
-	before := d.fences()
+	d := deploy(t, columnLedger, time.Time{})
+	before := d.owners()
 	d.underLoad(func() {
 		testutil.Poll(t, "20 disconnects", func() bool { return d.disconnects.Load() >= 20 })
 	})
-	require.Equal(t, before, d.fences(), "a partition has loaded again")
+	require.Equal(t, before, d.owners(), "a partition has loaded again")
 	require.Zero(t, d.failures.Load(), d.lastFailure.Load())
 }
 
 func TestService_RollingRestarts(t *testing.T) {
-	d := deploy(t)
-	d.underLoad(func() {
-		for range testutil.ByTier(1, 1, 5) {
-			for _, p := range d.processes {
-				p.inService.Lock()
-				d.signal(p, syscall.SIGTERM)
-				require.NoError(t, p.cmd.Wait())
-				d.start(p)
-				d.awaitEvenShares()
-				p.inService.Unlock()
+	deployEach(t, func(d *deployment) {
+		d.underLoad(func() {
+			for range testutil.ByTier(1, 1, 5) {
+				for _, p := range d.processes {
+					p.inService.Lock()
+					d.signal(p, syscall.SIGTERM)
+					require.NoError(d, p.cmd.Wait())
+					d.start(p)
+					d.awaitEvenShares()
+					p.inService.Unlock()
+				}
 			}
-		}
+		})
+		require.Zero(d, d.failures.Load(), d.lastFailure.Load())
 	})
+}
+
+func TestService_CertificateRotation(t *testing.T) {
+	const (
+		lifetime = 30 * time.Second
+		// closeDelay exceeds the time after which a stream with an expired certificate breaks.
+		closeDelay = 5 * time.Second
+	)
+	expiry := time.Now().Add(lifetime)
+	d := deploy(t, columnLedger, expiry)
+	before := d.owners()
+	d.underLoad(func() {
+		d.issue(time.Time{})
+		time.Sleep(time.Until(expiry) + closeDelay)
+		d.awaitCalls()
+	})
+	require.Equal(t, before, d.owners())
 	require.Zero(t, d.failures.Load(), d.lastFailure.Load())
 }
 
 func TestService_KillAndPause(t *testing.T) {
-	d := deploy(t)
-	d.underLoad(func() {
-		for round := range testutil.ByTier(1, 1, 3) {
-			d.awaitCalls()
-			killed := d.processes[round]
-			d.signal(killed, syscall.SIGKILL)
-			killed.inService.Lock()
-			require.Error(t, killed.cmd.Wait())
-			d.start(killed)
-			d.awaitEvenShares()
-			killed.inService.Unlock()
+	deployEach(t, func(d *deployment) {
+		d.underLoad(func() {
+			for round := range testutil.ByTier(1, 1, 3) {
+				d.awaitCalls()
+				killed := d.processes[round]
+				d.signal(killed, syscall.SIGKILL)
+				killed.inService.Lock()
+				require.Error(d, killed.cmd.Wait())
+				d.start(killed)
+				d.awaitEvenShares()
+				killed.inService.Unlock()
 
-			account := fmt.Sprint(round)
-			paused, other := d.ownerOf(account)
-			d.signal(paused, syscall.SIGSTOP)
-			d.awaitSuccessor(other, account)
-			d.signal(paused, syscall.SIGCONT)
-			d.awaitEvenShares()
-		}
+				account := fmt.Sprint(round)
+				paused, other := d.ownerOf(account)
+				d.signal(paused, syscall.SIGSTOP)
+				d.awaitSuccessor(other, account)
+				d.signal(paused, syscall.SIGCONT)
+				d.awaitEvenShares()
+			}
+		})
+		require.Positive(d, d.failures.Load(), "the faults have interrupted no call")
 	})
-	require.Positive(t, d.failures.Load(), "the faults have interrupted no call")
 }
 
 // All callers use one account, so its owner freezes in the middle of a write. They reach it through
 // the other processes.
 func TestService_HotAccountOutlastsFrozenOwner(t *testing.T) {
 	const account = "0"
-	d := deploy(t)
+	d := deploy(t, columnLedger, time.Time{})
 	d.accounts = 1
 	owner, other := d.ownerOf(account)
 	owner.inService.Lock()
@@ -344,7 +386,7 @@ func TestService_HotAccountOutlastsFrozenOwner(t *testing.T) {
 func TestService_DatabaseCrashes(t *testing.T) {
 	testutil.Nightly(t)
 	const crashes = 3
-	d := deploy(t)
+	d := deploy(t, columnLedger, time.Time{})
 	d.underLoad(func() {
 		for range crashes {
 			d.awaitCalls()

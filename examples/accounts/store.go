@@ -58,15 +58,12 @@ func (f fence) staleError(account string) error {
 // No transaction stays open between two, so a process that freezes holds no row locks.
 type store struct {
 	db    *sql.DB
-	count int           // of partitions
-	inUse chan struct{} // has an element for each reserved connection
+	count int // of partitions
+	connections
 }
 
 // openStore checks the database's settings, and creates the tables if they are missing.
 func openStore(ctx context.Context, db *sql.DB, count int) (*store, error) {
-	db.SetMaxOpenConns(maxConnections)
-	db.SetMaxIdleConns(maxConnections)
-
 	// A statement outside a transaction runs at the default level. Above read committed, it can
 	// fail with a conflict, and each failed write makes its partition load again.
 	var isolation string
@@ -81,24 +78,8 @@ func openStore(ctx context.Context, db *sql.DB, count int) (*store, error) {
 	if _, err := db.ExecContext(ctx, fmt.Sprintf(schema, count)); err != nil {
 		return nil, fmt.Errorf("create the tables, which needs an empty database at the first start: %w", err)
 	}
-	return &store{db: db, count: count, inUse: make(chan struct{}, maxConnections)}, nil
+	return &store{db: db, count: count, connections: limitConnections(db, 0)}, nil
 }
-
-// reserve blocks until a connection of the pool is free, or ctx is done. The caller may then run
-// one statement at a time, until it calls release.
-//
-// A statement would also wait in the pool itself. But if it timed out there, its error would not
-// show that it was never sent.
-func (s *store) reserve(ctx context.Context) error {
-	select {
-	case s.inUse <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return fmt.Errorf("wait for a database connection: %w", ctx.Err())
-	}
-}
-
-func (s *store) release() { <-s.inUse }
 
 // generation returns the current generation. It fails if the database has another count.
 func (s *store) generation(ctx context.Context) (int, error) {
@@ -162,25 +143,30 @@ type receipt struct {
 }
 
 // write stores the outcome of c, unless c already has a receipt. balance is the new balance, or
-// NULL to refuse c. The caller must have raised the account's fence to f.
+// NULL to refuse c. The caller must have raised the account's fence to f, and have computed the
+// outcome from the balance before.
 //
 // The parts of the statement commit together, or not at all:
 //
 //  1. "earlier" looks for a receipt of c.
-//  2. If there is none, "fenced" locks the account's row, checks that it still has the fence f, and
-//     sets the balance. A refusal keeps the balance, but needs the same lock and check.
+//  2. If there is none, "fenced" locks the account's row, checks that it still has the fence f and
+//     the balance before, and sets the new one. A refusal keeps the balance, but needs the same lock
+//     and checks.
 //  3. If "fenced" has matched the row, "saved" inserts the receipt.
-//  4. The result is the receipt of step 1 or 3. If there is neither, the fence has been raised.
+//  4. The result is the receipt of step 1 or 3. If there is neither, a check has failed.
+//
+// The fence stops only other owners. The check of the balance also protects a change that an
+// operator has made with SQL, and notices a commit that a failover of the database has lost.
 //
 // If two copies of the statement run at once, both can miss the receipt in step 1. The second then
 // violates the primary key in step 3, which also undoes its step 2.
-func (s *store) write(ctx context.Context, f fence, c call, balance sql.NullInt64) (receipt, error) {
+func (s *store) write(ctx context.Context, f fence, c call, before int64, balance sql.NullInt64) (receipt, error) {
 	const statement = `
 WITH earlier AS (
 	SELECT cents, balance FROM receipt WHERE account = $1 AND id = $4
 ), fenced AS (
 	UPDATE account SET cents = coalesce($6, cents)
-	WHERE name = $1 AND generation = $2 AND last_fence = $3 AND NOT EXISTS (SELECT FROM earlier)
+	WHERE name = $1 AND generation = $2 AND last_fence = $3 AND cents = $7 AND NOT EXISTS (SELECT FROM earlier)
 	RETURNING name
 ), saved AS (
 	INSERT INTO receipt (account, id, cents, balance)
@@ -192,10 +178,10 @@ UNION ALL
 SELECT cents, balance, false FROM saved`
 
 	var r receipt
-	row := s.db.QueryRowContext(ctx, statement, c.Account, f.generation, f.token, c.ID, c.Cents, balance)
+	row := s.db.QueryRowContext(ctx, statement, c.Account, f.generation, f.token, c.ID, c.Cents, balance, before)
 	err := row.Scan(&r.cents, &r.balance, &r.replayed)
 	if errors.Is(err, sql.ErrNoRows) {
-		return receipt{}, f.staleError(c.Account)
+		return receipt{}, fmt.Errorf("%w: account %q has another fence or balance than in memory", token.ErrStale, c.Account)
 	}
 	return r, err
 }

@@ -9,11 +9,15 @@ import (
 )
 
 // ChangeCount moves the accounts of the set with the given name from the database's count to
-// newCount. These are steps 2 to 4 of the guard's way to change the count, in docs/partitions.md.
+// newCount. These are steps 2 to 4 of the guard's way to change the count, in docs/routing.md.
 //
 // Run must have been stopped in every process. ChangeCount blocks until the leases of any paused
 // process have expired. After an error, call it again before you start Run.
 func (s *Store) ChangeCount(ctx context.Context, c *coordinator.Coordinator, name string, newCount int) error {
+	if newCount < 1 || newCount > partition.MaxCount {
+		return fmt.Errorf("the new count is %d: must be 1 to %d", newCount, partition.MaxCount)
+	}
+
 	// 2. A paused process that resumes must not load, so the stored count must match no program's.
 	// Its negative does that, and still tells the old count to a call that repeats a failed one.
 	const stopLoads = `UPDATE layout SET partitions = -abs(partitions) RETURNING -partitions`

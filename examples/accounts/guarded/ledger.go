@@ -1,8 +1,8 @@
 // Package guarded keeps whole partitions of accounts in memory, and writes them through to
-// PostgreSQL with a SQL guard. It is the alternative to the fence column of the service in the
-// parent directory, and could take the place of that service's store and ledger.
+// PostgreSQL with a SQL guard. It is the alternative to the fence column in the parent directory,
+// whose service uses it with LEDGER=guard.
 //
-// Pass [Store.Work] to Run, and call [Ledger.Balance] and [Ledger.Add] in routed calls.
+// Pass [Store.Load] to a Service's Run, and call [Ledger.Balance] and [Ledger.Add] in its handlers.
 package guarded
 
 import (
@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// maxLoads is the most partitions that load at once. The pool needs more connections than that.
-	maxLoads     = 4
+	// MaxLoads is the most partitions that load at once. The pool needs more connections than that.
+	MaxLoads     = 4
 	loadTimeout  = time.Minute
 	writeTimeout = 5 * time.Second
 	// idleTimeout is how long the open transaction of a frozen owner keeps its rows locked. It is
@@ -75,19 +75,7 @@ func Open(ctx context.Context, db *sql.DB, count int) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Store{db: db, guard: guard, count: count, loading: make(chan struct{}, maxLoads)}, nil
-}
-
-// Work returns the function for Run. It loads a partition, and then serves router's calls on it.
-// If it returns [partition.ErrCountMismatch], end Run, as the parent directory's service does.
-func (s *Store) Work(router *partition.Router[*Ledger]) func(context.Context, int, *coordinator.Lease) error {
-	return func(ctx context.Context, p int, lease *coordinator.Lease) error {
-		l, err := s.load(ctx, p, lease)
-		if err != nil {
-			return err
-		}
-		return router.Serve(ctx, lease, l)
-	}
+	return &Store{db: db, guard: guard, count: count, loading: make(chan struct{}, MaxLoads)}, nil
 }
 
 // A Ledger holds the accounts of one partition.
@@ -100,9 +88,11 @@ type Ledger struct {
 	cents map[string]int64
 }
 
-// load raises the fence of partition p, and then reads its accounts. In the other order, an earlier
+// Load raises the fence of partition p, and then reads its accounts. In the other order, an earlier
 // owner that was paused could write after the read.
-func (s *Store) load(ctx context.Context, p int, lease *coordinator.Lease) (*Ledger, error) {
+//
+// If it returns [partition.ErrCountMismatch], end Run, as the parent directory's service does.
+func (s *Store) Load(ctx context.Context, p int, lease *coordinator.Lease) (*Ledger, error) {
 	// The timeout starts after the wait. Otherwise many loads at once could all time out.
 	select {
 	case s.loading <- struct{}{}:
@@ -167,19 +157,24 @@ func (l *Ledger) Add(ctx context.Context, account, id string, cents int64) (int6
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 
-	next := l.Balance(account) + cents
+	l.mu.Lock()
+	before, isLoaded := l.cents[account]
+	l.mu.Unlock()
+	after := before + cents
+	outcome := strconv.FormatInt(after, 10)
+	// The refusal is a value and not an error, so that it is stored. Otherwise a delayed attempt
+	// could still succeed.
+	if after < 0 {
+		after = before
+		outcome = refusal
+	}
+
 	once := token.WithIdempotencyKey(l.lease, idempotencyKey(account, id))
 	once = token.WithFingerprint(once, fmt.Append(nil, cents))
 	receipt, err := l.guard.DoConcurrentWithReceipt(ctx, once, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
-		// The guard calls this function only if it has no receipt. With an earlier check, the retry
-		// of a withdrawal that has emptied the account would be refused. The refusal is a value and
-		// not an error, so that it is stored. Otherwise a delayed attempt could still succeed.
-		if next < 0 {
-			return []byte(refusal), nil
-		}
-		const upsert = `INSERT INTO account VALUES ($1, $2, $3) ON CONFLICT (name) DO UPDATE SET cents = $3`
-		_, err := tx.ExecContext(ctx, upsert, account, l.partition, next)
-		return fmt.Append(nil, next), err
+		// The guard calls this function only if it has no receipt. Otherwise the retry of a
+		// withdrawal that has emptied the account would be refused.
+		return []byte(outcome), l.write(ctx, tx, account, isLoaded, before, after)
 	})
 	if errors.Is(err, token.ErrIdempotencyKeyReused) {
 		return 0, partition.Unchanged(err)
@@ -188,16 +183,34 @@ func (l *Ledger) Add(ctx context.Context, account, id string, cents int64) (int6
 		return 0, err // the write may have committed, so the partition loads again
 	}
 
-	balance, err := resultOf(receipt)
-	if err != nil {
-		return 0, partition.Unchanged(err)
-	}
 	if !receipt.Replayed {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.cents[account] = balance
+		l.cents[account] = after
 	}
-	return balance, nil
+	balance, err := resultOf(receipt)
+	return balance, partition.Unchanged(err)
+}
+
+// write changes the balance of an account from before to after, which are equal for a refusal. It
+// fails unless the row is as this ledger knows it.
+//
+// The fence stops only other owners. This check also protects a change that an operator has made
+// with SQL, and notices a commit that a failover of the database has lost.
+func (l *Ledger) write(ctx context.Context, tx *sql.Tx, account string, isLoaded bool, before, after int64) error {
+	var err error
+	if isLoaded {
+		const update = `UPDATE account SET cents = $3 WHERE name = $1 AND partition = $2 AND cents = $4`
+		err = sqlfence.RequireRowsAffected(tx.ExecContext(ctx, update, account, l.partition, after, before))
+	} else {
+		const insert = `INSERT INTO account VALUES ($1, $2, $3) ON CONFLICT DO NOTHING`
+		err = sqlfence.RequireRowsAffected(tx.ExecContext(ctx, insert, account, l.partition, after))
+	}
+	if errors.Is(err, sqlfence.ErrNotWritten) {
+		return fmt.Errorf("the row of account %q differs from memory; "+
+			"if that persists, the count was changed by hand: restore it, and use ChangeCount", account)
+	}
+	return err
 }
 
 // idempotencyKey contains the account, because all accounts of a partition share its receipts.

@@ -20,20 +20,31 @@ const setName = "accounts"
 
 // An owner is a process that serves all partitions.
 type owner struct {
-	store  *Store
-	router *partition.Router[*Ledger]
-	stop   func() // ends Run
+	store *Store
+	call  partition.Method[deposit, int64]
+	used  *Ledger // by the last call
+	stop  func()  // ends Run
+}
+
+type deposit struct {
+	ID    string
+	Cents int64
 }
 
 func start(t *testing.T, cluster *locktest.Cluster, db *sql.DB, count int) *owner {
 	store, err := Open(t.Context(), db, count)
 	require.NoError(t, err)
-	set := partition.New(cluster.AddClient().Coordinator(), setName, count)
-	o := &owner{store: store, router: partition.NewRouter[*Ledger](set)}
+	set := partition.New(cluster.Node(1).Coordinator(), setName, count)
+	service := partition.NewService[*Ledger](set, partition.ServiceConfig{Errors: []error{ErrInsufficientFunds}})
+	o := &owner{store: store}
+	o.call = service.Handle("add", func(ctx context.Context, l *Ledger, account string, in deposit) (int64, error) {
+		o.used = l
+		return l.Add(ctx, account, in.ID, in.Cents)
+	})
 
 	ctx, cancel := context.WithCancel(t.Context())
 	returned := make(chan error, 1)
-	go func() { returned <- set.Run(ctx, "owner", store.Work(o.router)) }()
+	go func() { returned <- service.Run(ctx, store.Load) }()
 	o.stop = sync.OnceFunc(func() {
 		cancel()
 		<-returned
@@ -44,14 +55,8 @@ func start(t *testing.T, cluster *locktest.Cluster, db *sql.DB, count int) *owne
 
 // add makes a routed call of Add, and also returns the ledger on which it ran.
 func (o *owner) add(ctx context.Context, account, id string, cents int64) (balance int64, used *Ledger, err error) {
-	local := func(ctx context.Context, l *Ledger) (err error) {
-		used = l
-		balance, err = l.Add(ctx, account, id, cents)
-		return err
-	}
-	forward := func(context.Context, partition.Owner) error { return partition.ErrNotOwner }
-	err = o.router.Do(ctx, account, local, forward)
-	return balance, used, err
+	balance, err = o.call(ctx, account, deposit{id, cents})
+	return balance, o.used, err
 }
 
 func TestAdd(t *testing.T) {
@@ -100,6 +105,32 @@ func TestOpen_DoesNotWaitForFrozenOwner(t *testing.T) {
 	require.NoError(t, err)
 }
 
+func TestChangeCount_InvalidCount(t *testing.T) {
+	db, _ := dbtest.New(t)
+	cluster := locktest.New(t, 1)
+	s, err := Open(t.Context(), db, 1)
+	require.NoError(t, err)
+	for _, count := range []int{0, -1, partition.MaxCount + 1} {
+		require.ErrorContains(t, s.ChangeCount(t.Context(), cluster.Node(1).Coordinator(), setName, count), "must be 1 to")
+	}
+	_, _, err = start(t, cluster, db, 1).add(t.Context(), "ada", "1", 5)
+	require.NoError(t, err, "the refusal has stopped the loads")
+}
+
+func TestAdd_KeepsRowThatWasNotLoaded(t *testing.T) {
+	db, _ := dbtest.New(t)
+	o := start(t, locktest.New(t, 1), db, 1)
+	_, err := db.Exec(`INSERT INTO account VALUES ('ada', 3, 100), ('bob', 3, 0)`) // as with a count of 4
+	require.NoError(t, err)
+	for account, cents := range map[string]int64{"ada": -5, "bob": 5} {
+		_, _, err = o.add(t.Context(), account, "1", cents)
+		require.ErrorContains(t, err, "use ChangeCount")
+	}
+	var rows string
+	require.NoError(t, db.QueryRow(`SELECT string_agg(account::text, ' ' ORDER BY name) FROM account`).Scan(&rows))
+	require.Equal(t, "(ada,3,100) (bob,3,0)", rows)
+}
+
 func TestChangeCount(t *testing.T) {
 	const accounts = 20
 	for _, counts := range [][2]int{{16, 8}, {8, 16}} {
@@ -125,7 +156,7 @@ func TestChangeCount(t *testing.T) {
 				s, err := Open(ctx, db, count)
 				require.NoError(t, err)
 				return c.Do(ctx, lockKey(setName, 0), func(ctx context.Context, lease *coordinator.Lease) error {
-					_, err := s.load(ctx, 0, lease)
+					_, err := s.Load(ctx, 0, lease)
 					return err
 				})
 			}
