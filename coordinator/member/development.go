@@ -65,6 +65,23 @@ func (c Config) checkEnvironment() error {
 		"get the Config from member.ConfigFromEnv, or unset %s to run alone", cause, strings.Join(ignored, ", "))
 }
 
+// checkPolicyEnvironment returns an error if c serves clients without the policies that the
+// environment names. Otherwise:
+//
+//  1. A program builds its Config in code, without a PolicyFile.
+//  2. An operator sets PALISADE_POLICY_FILE to deny a tenant, and restarts the members.
+//  3. Nothing reads that variable, so the members start and restrict no client.
+//
+// A member without seeds has no network, and therefore no clients.
+func (c Config) checkPolicyEnvironment() error {
+	ignored := c.hasSeeds() && c.PolicyFile == "" && setting.Environment().IsSet(setting.PolicyFile)
+	if !ignored {
+		return nil
+	}
+	return fmt.Errorf("%s is set, but Config.PolicyFile is empty, so no client would be restricted: "+
+		"get the Config from member.ConfigFromEnv, set PolicyFile, or unset the variable", setting.PolicyFile.Variable)
+}
+
 func rejectInDevelopment(check *setting.Checker, s setting.Setting) {
 	check.Addf("%v and %v are both set: unset the first in production, or the second for development", setting.Development, s)
 }

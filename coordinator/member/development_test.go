@@ -10,6 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/transport"
 )
 
 func TestDevelopment_StartsEmptyWithLongTTL(t *testing.T) {
@@ -53,6 +55,29 @@ func TestDevelopment_KeepsOtherDirectories(t *testing.T) {
 	require.NoError(t, err)
 	require.DirExists(t, stopped.Dir)
 	require.DirExists(t, starting)
+}
+
+func TestOpen_RefusesToIgnorePolicyFile(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir())
+	setEnv(t, "POLICY_FILE=policy.json")
+	withSeeds := func(policyFile string) Config {
+		address := testutil.ReserveAddrs(t, 1)[0]
+		return Config{
+			Dir: t.TempDir(), Storage: Persistent, Cluster: "ledger", TLS: transport.Insecure,
+			Seeds: []string{address}, Listen: address, Advertise: address, PolicyFile: policyFile,
+		}
+	}
+	run := func(cfg Config) error {
+		return Run(t.Context(), cfg, func(context.Context, *coordinator.Coordinator) error { return nil })
+	}
+
+	require.NoError(t, run(Config{Development: true}))
+	require.NoError(t, run(Config{Dir: t.TempDir(), Size: 1}))
+	require.NoError(t, run(withSeeds("own.json")))
+
+	err := run(withSeeds(""))
+	require.ErrorIs(t, err, coordinator.ErrInvalid)
+	require.ErrorContains(t, err, "PALISADE_POLICY_FILE is set")
 }
 
 func TestOpen_RefusesToRunAloneInDeployment(t *testing.T) {

@@ -60,8 +60,9 @@ func Run(ctx context.Context, cfg Config, work func(context.Context, *coordinato
 //
 // If Open fails, it leaves nothing running and unlocks the data directory.
 // Common causes are:
-//   - [coordinator.ErrInvalid]: cfg is invalid, or has no Seeds although the environment has
-//     PALISADE_SEEDS. The error lists every problem.
+//   - [coordinator.ErrInvalid]: cfg is invalid, has no Seeds although the environment has
+//     PALISADE_SEEDS, or has Seeds and no PolicyFile although the environment has
+//     PALISADE_POLICY_FILE. The error lists every problem.
 //   - [coordinator.ErrDiskSpace]: the directory is new and less than [MinFreeDiskBytes] is
 //     free, or the only member's disk is full.
 //   - [ErrDirectoryInUse], [ErrDirectoryFormat], [ErrDirectoryCorrupt] or
@@ -72,6 +73,9 @@ func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 	cfg = cfg.withDefaults()
 	problems := cfg.validate()
 	if err := cfg.checkEnvironment(); err != nil {
+		problems = append(problems, err)
+	}
+	if err := cfg.checkPolicyEnvironment(); err != nil {
 		problems = append(problems, err)
 	}
 	random := 1 + rand.N(catalog.NodeID(catalog.MaxNodeID))
