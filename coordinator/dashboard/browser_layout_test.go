@@ -22,12 +22,26 @@ const (
 	uuidKey = "tenant/123e4567-e89b-12d3-a456-426614174000/invoice-01234"
 )
 
+// readableScript defines scrollSideways, and readableText, which returns the characters of a cell
+// that are in view and not masked. Virtual time draws no frames, so the script sends the scroll
+// event itself.
+const readableScript = `
+	function scrollSideways(box, left) {
+		box.scrollLeft = left;
+		box.dispatchEvent(new Event("scroll"));
+	}
+	function readableText(cell) {
+		const masks = [...CSS.highlights.get("cut") ?? []];
+		const masked = masks.some((mask) => cell.contains(mask.startContainer));
+		return masked ? "" : charsInView(cell).map((c) => c.char).join("");
+	}`
+
 // reportedAtWidth returns the report of a script that runs in a page of the given width. Headless
 // Chromium has no window narrower than 500 px, so the function also narrows the page.
 func (s *site) reportedAtWidth(t *testing.T, width int, path, script string) string {
 	t.Helper()
 	narrow := fmt.Sprintf(`document.body.style.width = "%dpx";`, width)
-	address, _ := serveWithScript(t, s.dashboard, "", narrow+visibleCharsScript+script, nil)
+	address, _ := serveWithScript(t, s.dashboard, "", narrow+visibleCharsScript+readableScript+script, nil)
 	return reportedText(t, address+path, time.Second, fmt.Sprintf("--window-size=%d,900", max(width, 500)))
 }
 
@@ -74,8 +88,8 @@ func TestBrowser_NeverCutsToken(t *testing.T) {
 				const seen = new Set();
 				row.scrollIntoView({ block: "center" });
 				for (let left = 0; left < box.scrollWidth; left += 5) {
-					box.scrollLeft = left;
-					seen.add(charsInView(cell).map((c) => c.char).join(""));
+					scrollSideways(box, left);
+					seen.add(readableText(cell));
 				}
 				seen.delete("");
 				results.push([...seen].join("|") === cell.textContent ? "whole" : [...seen].join("|"));
@@ -85,6 +99,34 @@ func TestBrowser_NeverCutsToken(t *testing.T) {
 	for _, width := range []int{phoneWidth, 800, desktopWidth} {
 		for path, want := range map[string]string{"": "whole whole whole", "key?key=" + uuidKey: "whole whole"} {
 			assert.Equal(t, want, s.reportedAtWidth(t, width, path, script), "%q at %d px", path, width)
+		}
+	}
+}
+
+func TestBrowser_ShowsNoPartOfValue(t *testing.T) {
+	testutil.Integration(t)
+	s := newSite(t, 1, Options{}, realTime)
+	pod := s.addPod()
+	s.hold(pod, []coordinator.AcquireOption{coordinator.WithRequestID(strings.Repeat("r", 40))}, uuidKey)
+	s.enqueue(pod, 1, uuidKey)
+
+	// The script scrolls each table sideways, and reports the figures that it can read in part.
+	const script = `
+		const cut = new Set();
+		for (const box of document.querySelectorAll(":is(#queues, #queue, #leases) .scroll")) {
+			box.scrollIntoView({ block: "center" });
+			for (let left = 0; left < box.scrollWidth; left += 5) {
+				scrollSideways(box, left);
+				for (const cell of box.querySelectorAll("td.n")) {
+					const seen = readableText(cell);
+					if (seen !== "" && seen !== cell.textContent) cut.add(seen + " of " + cell.textContent);
+				}
+			}
+		}
+		report([...cut].join(", "));`
+	for _, width := range []int{phoneWidth, 700} {
+		for _, path := range []string{"", "key?key=" + uuidKey} {
+			assert.Empty(t, s.reportedAtWidth(t, width, path, script), "%q at %d px", path, width)
 		}
 	}
 }

@@ -1,8 +1,8 @@
 package dashboard
 
 import (
-	"encoding/hex"
 	"fmt"
+	"net/url"
 	"strings"
 	"testing"
 	"time"
@@ -64,16 +64,58 @@ func TestBrowser_ShowsWholeKeys(t *testing.T) {
 	}
 }
 
-func TestBrowser_DrawsHebrewKeyInOrder(t *testing.T) {
+func TestBrowser_DrawsPartsOfKeyInOrder(t *testing.T) {
 	testutil.Integration(t)
-	const key = "הזמנה/7/x"
+	// Each key maps to its characters from left to right.
+	drawn := map[string]string{
+		"a/\u05d0\u05d1/12":            "a/\u05d1\u05d0/12",
+		"a/12/\u05d0\u05d1":            "a/12/\u05d1\u05d0",
+		"\u05d0 \u05d1:\u05d2-7":       "\u05d1 \u05d0:\u05d2-7",
+		"\u062f\u0631\u0661_\u0662<b>": "\u0631\u062f\u0661_\u0662<b>",
+	}
 	s := newSite(t, 1, Options{}, realTime)
-	s.hold(1, nil, key)
 	address, _ := serveWithScript(t, s.dashboard, "", visibleCharsScript+`
-		const fromRight = visibleChars(document.querySelector(".key")).sort((a, b) => b.left - a.left);
-		report(fromRight.map((c) => c.char).join(""));`, nil)
-	for _, path := range []string{"", "key?hex=" + hex.EncodeToString([]byte(key))} {
-		assert.Equal(t, key, reportedText(t, address+path, time.Second), path)
+		const draw = (key) => visibleChars(key).sort((a, b) => a.left - b.left).map((c) => c.char).join("");
+		report([...document.querySelectorAll(".key")].map(draw).join("|"));`, nil)
+	for key, want := range drawn {
+		s.hold(1, nil, key)
+		inHeadingAndTable := want + "|" + want
+		assert.Equal(t, inHeadingAndTable, reportedText(t, address+"find?prefix="+url.QueryEscape(key), time.Second))
+	}
+}
+
+// The script focuses a row just below the headings. Then the rows above it go, and perhaps it too.
+func TestBrowser_KeepsFocusedRowInView(t *testing.T) {
+	testutil.Integration(t)
+	const focusedRow = 30
+	for _, tt := range []struct {
+		size     string
+		released int
+		want     string
+	}{
+		{windowSizes[0], 3, "k030"},
+		{windowSizes[1], focusedRow + 2, "k032"},
+	} {
+		s := newSite(t, 1, Options{}, realTime)
+		var leases []*coordinator.LeaseSet
+		for i := range rowsPerPage + 10 {
+			leases = append(leases, s.hold(1, nil, fmt.Sprintf("k%03d", i)))
+		}
+		release := func(load int64) bool {
+			if load == 2 {
+				for _, lease := range leases[:tt.released] {
+					assert.NoError(t, lease.Release(testContext(t)))
+				}
+				invalidateScan(s.dashboard)
+			}
+			return true
+		}
+		address, _ := serveWithScript(t, s.dashboard, "", visibleCharsScript+fmt.Sprintf(`
+			const link = document.querySelectorAll("#leases .key")[%d];
+			link.focus();
+			link.scrollIntoView({ block: "start" });
+			setTimeout(() => report(charsInView(document.activeElement).map((c) => c.char).join("")), 5000);`, focusedRow), release)
+		assert.Equal(t, tt.want, reportedText(t, address+"?sort=key", 6*time.Second, "--window-size="+tt.size))
 	}
 }
 
@@ -84,7 +126,7 @@ func TestBrowser_UpdatesSectionWithFocus(t *testing.T) {
 	for _, tt := range []struct{ path, link, want string }{
 		{"key?key=k1", "#facts a", `^Use a linearizable read: The key is free`},
 		{"find?q=k", "#matches tr:last-child a", `^k2: [^k]*k2\b`},
-		{"find?q=k", "#matches a", `^matches: [^k]*k2\b`}, // the link disappears
+		{"find?q=k1", "#matches a", `^matches: No keys`}, // the last link disappears
 	} {
 		lease := s.hold(1, nil, "k1")
 		release := func(load int64) bool {
@@ -161,6 +203,35 @@ func TestBrowser_CountsMatchesByHolder(t *testing.T) {
 		require.Regexp(t, `(?s)`+want+`.*orders/partition/0`, text)
 		require.NotContains(t, text, "incomplete")
 	}
+}
+
+func TestBrowser_SearchesWithinPrefix(t *testing.T) {
+	testutil.Integration(t)
+	s := newSite(t, 1, Options{}, realTime)
+	s.hold(1, nil, "a/x7", "a/x8", "b/x7", "\xff\n/x7")
+	address, _ := serveWithScript(t, s.dashboard, "", `
+		if (!location.search.includes("q=")) {
+			document.querySelector("[type=search]").value = "7";
+			document.querySelector("form").submit();
+		} else {
+			report([...document.querySelectorAll("table .key")].map((key) => key.textContent));
+		}`, nil)
+	for prefix, want := range map[string]string{"a/": "a/x7", "\xff\n": `"\xff\n/x7"`} {
+		assert.Equal(t, want, reportedText(t, address+"find?prefix="+url.QueryEscape(prefix), time.Second))
+	}
+}
+
+func TestBrowser_SaysThatClientMayBeSeveral(t *testing.T) {
+	testutil.Integration(t)
+	s := newSite(t, 1, Options{}, realTime)
+	onOneHost := func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.Instance = "orders", "host" }
+	for i := range 3 {
+		s.hold(s.AddClient(onOneHost).ID(), nil, fmt.Sprint("p/", i))
+	}
+	s.hold(1, nil, "p/3", "p/4")
+	address, _ := serveWithScript(t, s.dashboard, "", reportTextAt(0), nil)
+	text := reportedText(t, address+"find?prefix=p/", time.Second)
+	require.Regexp(t, `client orders/host \(may be several processes\)\s+3\s+node-1\s+2\s`, text)
 }
 
 func TestBrowser_SkipLink(t *testing.T) {

@@ -227,11 +227,11 @@ func TestBrowser_CountsAgeFromRequest(t *testing.T) {
 	address, _ = serveWithScript(t, s.dashboard, "", `report(document.body.innerText);`, nil)
 	require.Contains(t, reportedText(t, address+"?load_ms=7000", time.Second), "This page is out of date")
 
-	// During an outage, a key's page takes readTimeout to build. Its health lines must stay.
+	// During an outage, a key's page takes readTimeout to build. It must count as current.
 	address, _ = serveWithScript(t, s.dashboard, "", delayResponses(readTimeout)+`
 		report("current");
 		setInterval(() => {
-			if (document.getElementById("health").hidden) report("out of date");
+			if (!document.getElementById("outdated").hidden) report("out of date");
 		}, 100);`, nil)
 	require.Equal(t, "current", reportedText(t, address, 15*time.Second))
 }
@@ -257,6 +257,48 @@ func TestBrowser_ShowsOutageOnEveryPage(t *testing.T) {
 		text := reportedText(t, address+path, 5*time.Second)
 		require.Contains(t, text, "The cluster is unavailable", path)
 		require.NotContains(t, text, "can take locks", path)
+	}
+}
+
+func TestBrowser_KeepsBadNewsWhenDataIsOld(t *testing.T) {
+	testutil.Integration(t)
+	s := newSite(t, 3, Options{}, realTime)
+	s.stopTwoMembersAtFirstUpdate(2)
+	for name, script := range map[string]string{
+		"paused":     `document.getElementById("pause").click();`,
+		"slow proxy": delayResponses(7 * time.Second),
+	} {
+		address, _ := serveWithScript(t, s.dashboard, "", script+reportTextAt(10*time.Second), nil)
+		text := reportedText(t, address, 11*time.Second)
+		assert.Regexp(t, `(?s)Its data is \d+ s old.*The cluster is unavailable\. Details.*This process:.*Next step:`, text, name)
+	}
+}
+
+// During an outage, a client makes two reads for a linearizable page, and both time out.
+func TestBrowser_KeepsWarningWhileUpdatesAreSlow(t *testing.T) {
+	testutil.Integration(t)
+	address, _ := serveWithScript(t, New(localOnly), "", delayResponses(2*readTimeout)+`
+		const states = [];
+		setInterval(() => {
+			const state = document.getElementById("outdated").hidden ? "current" : "old";
+			if (states.at(-1) !== state) states.push(state);
+			report(states.join(" "));
+		}, 100);`, nil)
+	require.Equal(t, "current old", reportedText(t, address, 20*time.Second))
+}
+
+func TestBrowser_ExplainsFailedUpdate(t *testing.T) {
+	testutil.Integration(t)
+	for result, want := range map[string]string{
+		`new Response("", { status: 403 })`:                    "access was refused. Your login may have expired, so reload the page.",
+		`new Response("<h1>Log in</h1>")`:                      "another page has answered. Your login may have expired",
+		`new Response("", { status: 502 })`:                    "reports error 502. If this lasts, open the dashboard of another process.",
+		`Promise.reject(new DOMException("", "TimeoutError"))`: "did not answer within 10 s. If this lasts",
+		`Promise.reject(new TypeError("Failed to fetch"))`:     "Check your connection, and reload the page.",
+	} {
+		script := "window.fetch = async () => " + result + ";" + reportTextAt(6*time.Second)
+		address, _ := serveWithScript(t, New(localOnly), "", script, nil)
+		assert.Contains(t, reportedText(t, address, 7*time.Second), want)
 	}
 }
 

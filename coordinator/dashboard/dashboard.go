@@ -33,6 +33,8 @@
 //	/key   /json/key   one key, named by ?key= or ?hex=; accepts page and linearizable
 //	/find  /json/find  keys that start with prefix and contain q, in any case; both are optional
 //
+// The parameters hex and prefix_hex give a key and a prefix in hexadecimal.
+//
 // In JSON, durations are in seconds. Tokens are strings because they can exceed
 // the precision of JavaScript numbers.
 //
@@ -58,6 +60,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -189,7 +192,7 @@ func (d *Dashboard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (d *Dashboard) serveKey(w http.ResponseWriter, r *http.Request, query url.Values, asJSON bool) {
-	key, err := parseKey(query)
+	key, err := parseBytes(query, "key", "hex")
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
@@ -218,7 +221,12 @@ func (d *Dashboard) serveKey(w http.ResponseWriter, r *http.Request, query url.V
 }
 
 func (d *Dashboard) serveSearch(w http.ResponseWriter, r *http.Request, query url.Values, asJSON bool) {
-	result, err := d.search(r.Context(), query.Get("prefix"), query.Get("q"))
+	prefix, err := parseBytes(query, "prefix", "prefix_hex")
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	result, err := d.search(r.Context(), prefix, query.Get("q"))
 	status := http.StatusOK
 	switch {
 	case result.Matches > 0: // result.Incomplete describes any error
@@ -241,16 +249,16 @@ func serveUnavailable(w http.ResponseWriter, err error) {
 	http.Error(w, err.Error(), http.StatusServiceUnavailable)
 }
 
-// parseKey returns the key given by the hex or key parameter.
-func parseKey(query url.Values) (string, error) {
-	if query.Has("hex") {
-		key, err := hex.DecodeString(query.Get("hex"))
-		if err != nil {
-			return "", errors.New("invalid hex parameter")
-		}
-		return string(key), nil
+// parseBytes returns the decoded parameter hexName if there is one, or else the parameter name.
+func parseBytes(query url.Values, name, hexName string) (string, error) {
+	if !query.Has(hexName) {
+		return query.Get(name), nil
 	}
-	return query.Get("key"), nil
+	decoded, err := hex.DecodeString(query.Get(hexName))
+	if err != nil {
+		return "", fmt.Errorf("invalid %s parameter", hexName)
+	}
+	return string(decoded), nil
 }
 
 // parseListOptions uses the defaults for missing or invalid parameters.

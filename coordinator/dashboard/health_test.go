@@ -51,6 +51,8 @@ func TestHealth_NoQuorum(t *testing.T) {
 		s.awaitState(1, `no quorum with 1 of 3 voters.*The cluster is unavailable.*no answer from node-2:7400 \(last known as node-2\), node-3:7400.*may be cut off`)
 		require.Regexp(t, "no quorum with 1 of 3 voters: see `palisadectl status`; cannot reach node-2: .*node-3", s.coordinator(1).Available().Error())
 		s.awaitState(client, `This process:.*cannot reach a leader with a quorum`)
+		_, _, page = get(dashboardOf(s.coordinator(client)), "")
+		require.Contains(t, bannerPattern.FindString(page), "This client cannot take locks: the cluster is down, or cannot be reached")
 
 		s.Node(2).Restart()
 		s.Node(3).Restart()
@@ -141,6 +143,20 @@ func TestHealth_Banner(t *testing.T) {
 }
 
 // bannerPattern matches the class and the text of the banner that summarizes the health lines.
+func TestHealth_BannerSaysWhyProcessCannotTakeLocks(t *testing.T) {
+	for err, want := range map[error]string{
+		coordinator.ErrUnavailable:      "the cluster is down",
+		coordinator.ErrDiskSpace:        "the members are low on disk space",
+		coordinator.ErrClosed:           "it has stopped",
+		coordinator.ErrPermissionDenied: "the cluster denies it access",
+		coordinator.ErrInvalid:          "the cluster does not allow its settings",
+	} {
+		var v overview
+		v.setHealth(health{availableErr: err})
+		assert.Contains(t, renderPage(t, "banners", v), "This client cannot take locks: "+want)
+	}
+}
+
 var bannerPattern = regexp.MustCompile(`<p class="(\w+)"><strong>([^<]+)`)
 
 func TestHealth_SpareHasNoProblem(t *testing.T) {

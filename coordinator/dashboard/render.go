@@ -3,6 +3,7 @@ package dashboard
 import (
 	"bytes"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"html/template"
 	"net/http"
@@ -27,7 +28,7 @@ var templates = template.Must(template.New("page.html").Funcs(template.FuncMap{
 		}
 		return names
 	},
-	"count": formatCount, "code": markCode, "decrement": func(n int) int { return n - 1 },
+	"count": formatCount, "code": markCode, "inOrder": inOrder, "decrement": func(n int) int { return n - 1 },
 	"pages": nearbyPages, "percent": percent, "ranges": func() []timeRange { return ranges },
 }).ParseFS(files, "page.html", "help.html"))
 
@@ -66,12 +67,42 @@ func (v overview) Banner() *banner {
 	switch {
 	case cluster == admin.Unavailable || cluster == admin.Unsafe:
 		return &banner{Text: clusterText, Class: "problem"}
+	case v.Node.availableErr != nil:
+		text := fmt.Sprintf("This %s cannot take locks: %s.", v.Role(), summarizeUnavailable(v.Node.availableErr))
+		return &banner{Text: text, Class: "problem"}
 	case len(v.Node.Problems) > 0:
 		return &banner{Text: "This process has a problem.", Class: "problem"}
 	case cluster != admin.Healthy:
 		return &banner{Text: clusterText, Class: "warning"}
 	}
 	return nil
+}
+
+// summarizeUnavailable returns the cause of an error of Coordinator.Available in a few words. The
+// error itself can name every member, which is too long for a banner.
+func summarizeUnavailable(err error) string {
+	switch {
+	case errors.Is(err, coordinator.ErrClosed):
+		return "it has stopped"
+	case errors.Is(err, coordinator.ErrPermissionDenied):
+		return "the cluster denies it access"
+	case errors.Is(err, coordinator.ErrDiskSpace):
+		return "the members are low on disk space"
+	case errors.Is(err, coordinator.ErrInvalid):
+		return "the cluster does not allow its settings"
+	}
+	return "the cluster is down, or cannot be reached from here"
+}
+
+// Role returns "client", "spare" or "member".
+func (v overview) Role() string {
+	switch {
+	case v.Node.ID == 0:
+		return "client"
+	case v.Node.Spare:
+		return "spare"
+	}
+	return "member"
 }
 
 // Link returns the overview's URL with one parameter changed.
@@ -112,6 +143,20 @@ func markCode(s string) template.HTML {
 }
 
 var backquoted = regexp.MustCompile("`([^`]+)`")
+
+// inOrder escapes s, and puts each phrase of right-to-left letters in a bdi element. style.css
+// draws everything else from left to right. A browser would otherwise draw the keys "a/W/12" and
+// "a/12/W" alike, where W is a Hebrew word.
+func inOrder(s string) template.HTML {
+	return template.HTML(rightToLeftPhrase.ReplaceAllString(template.HTMLEscapeString(s), "<bdi>$0</bdi>"))
+}
+
+// rightToLeftLetter matches a letter of a right-to-left script in modern use, or the Arabic
+// tatweel. [^\PL\P{X}] is a letter of script X, which leaves out the script's digits.
+const rightToLeftLetter = `(?:[^\PL\P{Arabic}]|[^\PL\P{Hebrew}]|[^\PL\P{Syriac}]|[^\PL\P{Thaana}]|[^\PL\P{Nko}]|[^\PL\P{Adlam}]|\x{640})`
+
+// rightToLeftPhrase matches such letters with their marks, and the spaces between them.
+var rightToLeftPhrase = regexp.MustCompile(rightToLeftLetter + `(?:\pM| *` + rightToLeftLetter + `)*`)
 
 // quoteIfNeeded returns s as a Go string literal if any of it needs escaping, or if it begins or
 // ends with a space, which a page would not show.

@@ -52,6 +52,9 @@ type searchResult struct {
 type holderCount struct {
 	Holder string `json:"holder"`
 	Keys   int    `json:"keys"`
+	// MayBeSeveral is set for a client with several keys. The cluster lists the clients that have
+	// the same name and instance as one process, and the instance is the host name by default.
+	MayBeSeveral bool `json:"may_be_several,omitempty"`
 }
 
 // search finds the keys that start with prefix and contain text, apart from its letter case and
@@ -180,7 +183,11 @@ func (s *searcher) add(k coordinator.KeyInfo) {
 func (s *searcher) countHolders() {
 	r := s.result
 	for process, keys := range s.keysByHolder {
-		r.Holders = append(r.Holders, holderCount{Holder: s.rows.labels.process(process), Keys: keys})
+		r.Holders = append(r.Holders, holderCount{
+			Holder:       s.rows.labels.process(process),
+			Keys:         keys,
+			MayBeSeveral: process.Client != "" && keys > 1,
+		})
 	}
 	slices.SortFunc(r.Holders, func(a, b holderCount) int {
 		return cmp.Or(cmp.Compare(b.Keys, a.Keys), cmp.Compare(a.Holder, b.Holder))

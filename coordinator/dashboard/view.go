@@ -62,6 +62,8 @@ type nodeView struct {
 	DiskFree uint64  `json:"disk_free_bytes,omitempty"`
 	// Problems has the errors of Coordinator.Available, Status.Member and Coordinator.Live.
 	Problems []string `json:"problems"`
+
+	availableErr error // of Coordinator.Available
 }
 
 // diagnosisView mirrors admin.Diagnosis.
@@ -464,6 +466,7 @@ func (v *overview) setHealth(h health) {
 	n.Clients = h.member.Clients
 	n.DiskFree = h.member.DiskFreeBytes
 	n.Problems = h.problems()
+	n.availableErr = h.availableErr
 	v.Diagnosis = h.diagnosis()
 	for _, p := range s.Peers {
 		peer := peerView{ID: uint64(p.NodeID), Name: p.Name, Address: p.Address, Reachable: p.Reachable}
@@ -542,7 +545,7 @@ func queuePages(waiters int) int {
 }
 
 // readTimeout limits a search, and each read of a key. live.js waits two seconds between updates,
-// and hides the health lines after five. A longer timeout would hide them during an outage.
+// and calls the page out of date after five. With a longer timeout, it would do so in every outage.
 const readTimeout = 2 * time.Second
 
 // inspect builds a key's page. If a linearizable read is requested and fails, the
