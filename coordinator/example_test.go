@@ -569,18 +569,24 @@ func ExampleWithPermits() {
 }
 
 // Every replica schedules the same hourly job. Choose a minimum hold that is longer than
-// the skew between the schedulers and well below the interval.
+// the window for a late tick plus the skew between the schedulers, and well below the interval.
 func ExampleWithMinHold() {
 	ctx := context.Background()
 	c, cleanup := openTemp(ctx)
 	defer cleanup()
 
+	due := time.Now() // the time of the schedule's tick
 	for replica := 1; replica <= 3; replica++ {
 		report := func(context.Context, *coordinator.Lease) error {
 			fmt.Println("replica", replica, "runs the job")
 			return nil
 		}
-		ran, err := c.TryDo(ctx, "hourly-report", report, coordinator.WithMinHold(5*time.Minute))
+		ran, err := c.TryDo(ctx, "hourly-report", func(ctx context.Context, lease *coordinator.Lease) error {
+			if time.Since(due) > time.Minute {
+				return nil // this process was paused, so another may have run the tick
+			}
+			return report(ctx, lease)
+		}, coordinator.WithMinHold(5*time.Minute))
 		if err != nil {
 			log.Fatal(err)
 		}

@@ -88,6 +88,37 @@ func TestMetrics_RoutedCalls(t *testing.T) {
 	})
 }
 
+func TestMetrics_ServiceCalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, members := newCluster(t, 1)
+		spare := metrics.New()
+		caller := c.AddNode(func(cfg *member.Config) { cfg.Observers = []coordinator.Observer{spare} })
+		results := map[string]error{"unchanged": partition.Unchanged(io.EOF), "unknown": io.EOF}
+		owner := partition.NewService[int](partition.New(c.Node(1).Coordinator(), "orders", 1), partition.ServiceConfig{})
+		owner.Handle("do", func(_ context.Context, _ int, key string, _ int) (int, error) { return 0, results[key] })
+		go func() {
+			_ = owner.Run(t.Context(), func(context.Context, int, *coordinator.Lease) (int, error) { return 0, nil })
+		}()
+		time.Sleep(time.Minute)
+
+		service := partition.NewService[int](partition.New(caller.Coordinator(), "orders", 1), partition.ServiceConfig{})
+		const methods = 300
+		_, _ = service.Method[int, int]("do")(t.Context(), "ok", 0)
+		for i := range methods {
+			_, _ = service.Method[int, int](fmt.Sprint(i))(t.Context(), "ok", 0)
+		}
+		for _, key := range []string{"unchanged", "unknown"} {
+			_, _ = service.Method[int, int]("do")(t.Context(), key, 0)
+		}
+		require.Subset(t, scrape(t, spare), map[string]float64{
+			"partition_call_duration_seconds do ok": 1, "partition_call_duration_seconds do unchanged": 1, "partition_call_duration_seconds do unknown": 1,
+			"partition_call_duration_seconds 0 not_run": 1, "partition_call_duration_seconds (other) not_run": methods - 255,
+			"partition_calls_total forwarded": methods + 3,
+		})
+		require.Subset(t, scrape(t, members[1]), map[string]float64{"partition_calls_total local": 3})
+	})
+}
+
 func TestMetrics_WaitingCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, router := runRouter(t, 1)

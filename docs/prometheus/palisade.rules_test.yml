@@ -387,6 +387,26 @@ tests:
               summary: Node b of w paused for up to 9.84 s, more than a quarter of the TTL.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocesspaused
 
+  - name: PalisadeJobOverdue
+    interval: 1m
+    input_series: # two processes report a job that never finishes, and one that takes 10m
+      - series: palisade_job_overdue_seconds{job="w", instance="a", key="billing"}
+        values: 0+60x70
+      - series: palisade_job_overdue_seconds{job="w", instance="b", key="billing"}
+        values: 0+60x70
+      - series: palisade_job_overdue_seconds{job="w", instance="a", key="report"}
+        values: 0+60x10 0x60
+    alert_rule_test:
+      - alertname: PalisadeJobOverdue
+        eval_time: 60m
+      - alertname: PalisadeJobOverdue
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {job: w, key: billing, severity: warning}
+            exp_annotations:
+              summary: A periodic job of w has an unfinished period that ended 1h 1m 0s ago.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadejoboverdue
+
   - name: PalisadeProcessStarved
     interval: 1m
     input_series: # after 10m, a pauses once, and b is starved

@@ -1,0 +1,98 @@
+package periodic
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/token"
+)
+
+// A Period includes From, and excludes To. Both are in the zone of the schedule's result.
+type Period struct{ From, To time.Time }
+
+// Work does the slow part of a period, outside any transaction. It can run again for that period,
+// also while a paused process still runs it. So its effects must be safe to repeat.
+//
+// save writes the results, in the transaction that finishes the period. It can run more than once
+// too, and must have no effect outside that transaction. It may be nil.
+//
+// Nothing is saved once ctx has ended, even if Work returns no error, because the results may then
+// be incomplete.
+type Work[Tx any] func(ctx context.Context, p Period) (save func(context.Context, Tx) error, err error)
+
+// A Job describes a series of periods. It must set either Start or StartWhenCreated.
+type Job struct {
+	// Name is the job's lock key, and the name of its row. It must be 1 to
+	// [token.MaxResourceBytes] bytes of UTF-8 without zero bytes.
+	Name string
+
+	// Schedule ends the periods. If you change it, the next period still begins where the last one
+	// ended.
+	Schedule Schedule
+
+	// Start is the beginning of the first period. It must be a fixed time in whole seconds, and
+	// never derived from time.Now. Schedule gets its arguments in the zone of Start.
+	//
+	// Run creates the job's row only until the first period has ended. After that, a missing row
+	// stops the job, because it may have been renamed and would repeat all its periods. The logged
+	// error has the statements that rename or insert the row.
+	Start time.Time
+
+	// StartWhenCreated makes the first period begin when Run creates the job's row, which it does
+	// whenever there is none. That suits a program that is installed on many fresh databases.
+	// Schedule gets its arguments in UTC.
+	//
+	// A new name then starts a new job, unless you rename the row while no process runs either.
+	StartWhenCreated bool
+
+	// FinishOnStop lets a period that has begun finish and be saved when Run is stopped. By
+	// default, stopping cancels the work, and another process repeats the period. The loss of the
+	// lease cancels it in either case.
+	FinishOnStop bool
+}
+
+func (j Job) validate() error {
+	hasStart := !j.Start.IsZero()
+	hasMonotonicReading := j.Start != j.Start.Round(0)
+	switch {
+	case j.Name == "" || len(j.Name) > token.MaxResourceBytes || !utf8.ValidString(j.Name) || strings.ContainsRune(j.Name, 0):
+		return invalidf("the job's name must be 1 to %d bytes of UTF-8 without zero bytes", token.MaxResourceBytes)
+	case j.Schedule == nil:
+		return invalidf("Schedule is nil")
+	case hasStart == j.StartWhenCreated:
+		return invalidf("set either Start or StartWhenCreated")
+	case hasMonotonicReading || j.Start.Nanosecond() != 0:
+		return invalidf("Start must be a fixed time in whole seconds: with time.Now, each restart would omit periods; " +
+			"to begin with the first run, set StartWhenCreated")
+	case hasStart && (j.Start.Unix() <= 0 || j.Start.UTC().Year() > maxYear):
+		return invalidf("Start is %v: must be after 1970 and not after the year %d", j.Start, maxYear)
+	}
+	from := j.Start
+	if !hasStart {
+		from = time.Now()
+	}
+	if _, err := j.periodFrom(from); err != nil {
+		return invalidf("%v", err)
+	}
+	return nil
+}
+
+// maxYear is the last year that RFC 3339 can express.
+const maxYear = 9999
+
+// periodFrom returns the period that begins at from.
+func (j Job) periodFrom(from time.Time) (Period, error) {
+	to := j.Schedule(from.In(j.Start.Location()))
+	if !to.After(from) || to.UTC().Year() > maxYear {
+		return Period{}, fmt.Errorf("the schedule returns no valid time after %s: check its arguments", formatTime(from))
+	}
+	return Period{From: from.In(to.Location()), To: to}, nil
+}
+
+func invalidf(format string, args ...any) error {
+	return fmt.Errorf("periodic: %w: %s", coordinator.ErrInvalid, fmt.Sprintf(format, args...))
+}

@@ -1,0 +1,190 @@
+package periodic
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime/debug"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/guard"
+	"github.com/palisade-go/palisade/token/sqlfence"
+)
+
+const (
+	// Bounds of the backoff while a period has ended, but cannot run in this process.
+	minPollInterval = time.Second
+	maxPollInterval = 30 * time.Second
+	// Bounds of the backoff after a failure.
+	minRetryDelay = 5 * time.Second
+	maxRetryDelay = 5 * time.Minute
+	// maxSleep lets an idle job notice an edit of its row, and a step of the clock.
+	maxSleep = 10 * time.Minute
+)
+
+// errNotNow means that a period has ended by this process's clock, but cannot run here yet.
+var errNotNow = errors.New("periodic: the period cannot run here yet")
+
+// An optionError reports that the cluster has refused the job's key or an option as invalid.
+type optionError struct{ error }
+
+// A worker is the state of one call of Run.
+type worker[Tx any] struct {
+	*Runner[Tx]
+	job    Job
+	work   Work[Tx]
+	opts   []coordinator.AcquireOption
+	state  *jobState
+	gauge  *bridge.Job
+	driver sqlfence.Driver[Tx]
+	table  table
+}
+
+// A position is what one read says about a job.
+type position struct {
+	row   row
+	isNew bool   // the row does not exist, but may be created
+	next  Period // the oldest unfinished one
+}
+
+// isIdle reports whether there is nothing to do until the next period ends.
+func (p position) isIdle() bool { return !p.isNew && time.Now().Before(p.next.To) }
+
+// run runs the periods until ctx is done. It returns an error only for an invalid option.
+func (w *worker[Tx]) run(ctx context.Context) error {
+	polls := wait.Backoff{Base: minPollInterval, Limit: maxPollInterval}
+	retries := wait.Backoff{Base: minRetryDelay, Limit: maxRetryDelay}
+	for ctx.Err() == nil {
+		idleUntil, err := w.step(ctx)
+		if refused, ok := err.(optionError); ok {
+			return refused.error
+		}
+		var delay time.Duration
+		switch {
+		case err == nil:
+			delay = min(time.Until(idleUntil), maxSleep)
+			polls.Reset()
+			retries.Reset()
+		case errors.Is(err, errNotNow):
+			delay = polls.Next()
+		case !w.isStop(ctx, err):
+			w.log(slog.LevelError, "a periodic job has failed, and will be tried again", "cause", err)
+			delay = retries.Next()
+		}
+		wait.Sleep(ctx, delay)
+	}
+	return nil
+}
+
+// isStop reports whether err says only that Run is being stopped.
+func (w *worker[Tx]) isStop(ctx context.Context, err error) bool {
+	if wait.IsClosed(w.c.Done()) {
+		<-ctx.Done() // follows at once
+	}
+	return ctx.Err() != nil && (bridge.AdminOf(w.c).IsCancellation(ctx, err) || guard.Interrupted(ctx, err) || errors.Is(err, coordinator.ErrClosed))
+}
+
+// step runs the next period if that has ended. Otherwise it returns when it will end.
+func (w *worker[Tx]) step(ctx context.Context) (idleUntil time.Time, err error) {
+	// Every process tries a period that fails, so a panic would end all of them in turn.
+	defer func() {
+		if value := recover(); value != nil {
+			err = fmt.Errorf("panic: %v\n%s", value, debug.Stack())
+		}
+	}()
+
+	at, err := w.poll(ctx)
+	if err != nil || at.isIdle() {
+		return at.next.To, err
+	}
+
+	// The turn comes before the key, which another process may be free to use. The wait is limited,
+	// so that the next poll keeps the gauge current.
+	select {
+	case w.runs <- struct{}{}:
+		defer func() { <-w.runs }()
+	case <-time.After(maxPollInterval):
+		return time.Time{}, errNotNow
+	case <-ctx.Done():
+		return time.Time{}, ctx.Err()
+	}
+	// Another process may have run the period meanwhile.
+	at, err = w.readUnguarded(ctx)
+	if err != nil || at.isIdle() {
+		return at.next.To, err
+	}
+
+	ran, err := w.c.TryDo(ctx, w.job.Name, w.runPeriod, w.opts...)
+	switch {
+	case !ran && err == nil:
+		return time.Time{}, errNotNow
+	case !ran && errors.Is(err, coordinator.ErrInvalid):
+		return time.Time{}, optionError{err}
+	}
+	return time.Time{}, err
+}
+
+// poll reads the row, in turn with the Runner's other jobs. The read's time limit starts after that
+// wait. Otherwise thousands of healthy jobs would time out in the queue.
+func (w *worker[Tx]) poll(ctx context.Context) (position, error) {
+	select {
+	case w.polls <- struct{}{}:
+		defer func() { <-w.polls }()
+	case <-ctx.Done():
+		return position{}, ctx.Err()
+	}
+	return w.readUnguarded(ctx)
+}
+
+func (w *worker[Tx]) readUnguarded(ctx context.Context) (position, error) {
+	ctx, cancel := w.withTxTimeout(ctx)
+	defer cancel()
+	at, err := w.read(ctx, w.driver)
+	return at, guard.WithContextError(ctx, err)
+}
+
+var errTxTimeout = errors.New("periodic: the database has not finished within Config.TxTimeout")
+
+func (w *worker[Tx]) withTxTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeoutCause(ctx, w.txTimeout, errTxTimeout)
+}
+
+// read reads and checks the job's row, and updates the gauge.
+func (w *worker[Tx]) read(ctx context.Context, c sqlfence.Conn) (position, error) {
+	stored, err := w.table.read(ctx, c)
+	if err != nil {
+		return position{}, err
+	}
+	at, err := w.positionOf(stored, time.Now())
+	if err != nil {
+		w.gauge.MarkStopped()
+		return position{}, err
+	}
+	if !at.isNew { // otherwise the job counts as overdue until its row exists
+		w.gauge.SetDue(at.next.To)
+	}
+	return at, nil
+}
+
+// positionOf returns the position of a job that has the given row, or none.
+func (w *worker[Tx]) positionOf(stored *row, now time.Time) (at position, err error) {
+	if stored != nil {
+		w.state.hadRow = true
+		at.row = *stored
+	} else {
+		at.row, at.isNew = w.job.firstRow(now)
+	}
+	if stored == nil && (w.state.hadRow || !at.isNew) {
+		return position{}, w.table.missingRowError(w.job.startAt(now), now)
+	}
+	at.next, err = w.job.nextPeriod(at.row, now)
+	return at, err
+}
+
+func (w *worker[Tx]) log(level slog.Level, message string, args ...any) {
+	w.c.Logger().Log(context.Background(), level, message, append([]any{"key", w.job.Name}, args...)...)
+}

@@ -1,0 +1,276 @@
+package drivertest
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"log/slog"
+	"os"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/periodic"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token/sqlfence"
+	"github.com/palisade-go/palisade/token/sqlfence/pgxfence"
+)
+
+// This file tests the statements of package periodic on each database, in real time.
+
+// pastDays returns a job that has the given number of daily periods from January 1, 2026. The next
+// one ends in the distant future.
+func pastDays(name string, days int) periodic.Job {
+	start := time.Date(2026, time.January, 1, 0, 0, 0, 0, time.UTC)
+	schedule := func(from time.Time) time.Time {
+		if from.Before(start.AddDate(0, 0, days)) {
+			return from.AddDate(0, 0, 1)
+		}
+		return from.AddDate(100, 0, 0)
+	}
+	return periodic.Job{Name: name, Schedule: schedule, Start: start}
+}
+
+// A jobRun runs a job in several goroutines, each with a Runner of its own. Each period adds its day
+// of the month to the list "days" of the table entry.
+type jobRun struct {
+	logs testutil.Buffer
+	stop func()
+}
+
+func startJob[Tx any](t *testing.T, guard *sqlfence.Guard[Tx], job periodic.Job, runners int) *jobRun {
+	r := new(jobRun)
+	logged := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Logger = slog.New(slog.NewJSONHandler(&r.logs, nil)) })
+	c := locktest.New(t, 1, logged).Node(1).Coordinator()
+	driver, _ := guard.Driver()
+	work := func(_ context.Context, p periodic.Period) (func(context.Context, Tx) error, error) {
+		return func(ctx context.Context, tx Tx) error {
+			insert := fmt.Sprintf(`INSERT INTO entry SELECT 'days', count(*), '%d' FROM entry`, p.From.Day())
+			_, err := driver.Adapt(tx).Exec(ctx, insert)
+			return err
+		}, nil
+	}
+
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	for range runners {
+		runner, err := periodic.New(c, guard, periodic.Config{})
+		require.NoError(t, err)
+		running.Go(func() { assert.ErrorIs(t, runner.Run(ctx, job, work), context.Canceled) })
+	}
+	r.stop = func() {
+		cancel()
+		running.Wait()
+	}
+	t.Cleanup(r.stop)
+	return r
+}
+
+// awaitDays waits until as many days are saved as want has, and checks their order.
+func (f fixture) awaitDays(t *testing.T, want ...int64) {
+	t.Helper()
+	testutil.Poll(t, "the periods", func() bool { return f.queryInt(t, `SELECT count(*) FROM entry`) >= int64(len(want)) })
+	for seq, day := range want {
+		require.Equal(t, day, f.queryInt(t, `SELECT text FROM entry WHERE seq = $1`, seq))
+	}
+}
+
+// catchUp starts a job whose first period has ended, runs the statement that its error suggests,
+// and lets three runners catch up.
+func catchUp[Tx any](t *testing.T, f fixture, guard *sqlfence.Guard[Tx]) {
+	var migrating sync.WaitGroup
+	for range 4 {
+		migrating.Go(func() { assert.NoError(t, periodic.Migrate(t.Context(), f.db, f.dialect)) })
+	}
+	migrating.Wait()
+	job := pastDays(`Müller's $1 ? \`, 5)
+	f.exec(t, `INSERT INTO palisade_job VALUES ($1, 'other', 'other')`, strings.ToLower(job.Name))
+
+	stopped := startJob(t, guard, job, 1)
+	var statement string
+	testutil.Poll(t, "the error", func() bool {
+		statement = regexp.MustCompile(`INSERT INTO [^;]*`).FindString(stopped.logs.String())
+		return statement != ""
+	})
+	stopped.stop()
+	_, err := f.db.ExecContext(t.Context(), strings.ReplaceAll(statement, `\\`, `\`)) // undoes the escape of JSON
+	require.NoError(t, err)
+
+	startJob(t, guard, job, 3)
+	f.awaitDays(t, 1, 2, 3, 4, 5)
+	require.EqualValues(t, 1, f.queryInt(t, `SELECT count(*) FROM palisade_job WHERE finished = '2026-01-06T00:00:00Z'`))
+
+	job = periodic.Job{Name: "new", Schedule: periodic.Every(time.Second), StartWhenCreated: true}
+	startJob(t, guard, job, 1)
+	testutil.Poll(t, "a period of the new job", func() bool {
+		return f.queryInt(t, `SELECT count(*) FROM palisade_job WHERE name = 'new' AND finished <> started`) == 1
+	})
+}
+
+func TestPeriodic_EachDatabase(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		catchUp(t, f, f.guard)
+	})
+}
+
+func TestPeriodic_Pgx(t *testing.T) {
+	config := inOwnSchema(t, postgresConfig(t))
+	f := newFixture(t, target{dialect: sqlfence.PostgreSQL, open: func(*testing.T) func(*testing.T) *sql.DB { return connectTo(config) }}, sqlfence.Config{})
+	poolConfig, err := pgxpool.ParseConfig("")
+	require.NoError(t, err)
+	poolConfig.ConnConfig = config
+	pool, err := pgxpool.NewWithConfig(t.Context(), poolConfig)
+	require.NoError(t, err)
+	t.Cleanup(pool.Close)
+	guard, err := pgxfence.New(pool, sqlfence.Config{})
+	require.NoError(t, err)
+	catchUp[pgx.Tx](t, f, guard)
+}
+
+func TestPeriodic_MigrateNeedsItsColumns(t *testing.T) {
+	db := openSQLite("wal", 60_000)(t)(t)
+	_, err := db.Exec(`CREATE TABLE palisade_job (name TEXT)`)
+	require.NoError(t, err)
+	require.ErrorContains(t, periodic.Migrate(t.Context(), db, sqlfence.SQLite), "started")
+}
+
+// changelogStatement returns the statement that follows a comment in the changelog.
+func changelogStatement(t *testing.T, comment string) string {
+	text, err := os.ReadFile("../../../CHANGELOG.md")
+	require.NoError(t, err)
+	match := regexp.MustCompile(`-- ` + comment + `.*\n([^;]*);`).FindSubmatch(text)
+	require.NotNil(t, match, comment)
+	return string(match[1])
+}
+
+// The test follows the changelog's steps from the recipe that earlier versions had in their guide.
+func TestPeriodic_MoveFromRecipe(t *testing.T) {
+	const (
+		createOld = `CREATE TABLE IF NOT EXISTS jobs (name VARCHAR(255) PRIMARY KEY, finished BIGINT NOT NULL)`
+		insertOld = `INSERT INTO jobs VALUES ('billing', 0)`
+	)
+	job := pastDays("billing", 5)
+	for name, test := range map[string]struct {
+		finished int64
+		days     []int64
+	}{
+		"has run":   {job.Start.AddDate(0, 0, 3).UnixNano(), []int64{4, 5}},
+		"never ran": {0, []int64{1, 2, 3, 4, 5}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onEach(t, func(t *testing.T, tgt target) {
+				f := newFixture(t, tgt, sqlfence.Config{})
+				f.exec(t, createOld)
+				f.exec(t, insertOld)
+				f.exec(t, `UPDATE jobs SET finished = $1`, test.finished)
+
+				require.NoError(t, periodic.Migrate(t.Context(), f.db, f.dialect))
+				f.exec(t, changelogStatement(t, "Stop the recipe"))
+				f.exec(t, changelogStatement(t, "Copy on "+f.dialect.String()))
+
+				// An old process restarts. It can neither read its row, nor advance it.
+				f.exec(t, createOld)
+				for _, statement := range []string{
+					insertOld,
+					`SELECT finished FROM jobs WHERE name = 'billing'`,
+					`UPDATE jobs SET finished = 1 WHERE name = 'billing' AND finished = 0`,
+				} {
+					_, err := f.db.ExecContext(t.Context(), statement)
+					require.Error(t, err, statement)
+				}
+
+				startJob(t, f.guard, job, 1)
+				f.awaitDays(t, test.days...)
+			})
+		})
+	}
+}
+
+// The test measures jobs that are due together in three processes. It asserts no time.
+func TestPeriodic_DueTogether(t *testing.T) {
+	testutil.Nightly(t)
+	const (
+		idleTime   = 5 * time.Second
+		settleTime = 3 * time.Second
+	)
+	for _, jobs := range []int{50, 500, 5000} {
+		t.Run(fmt.Sprint(jobs), func(t *testing.T) {
+			config := inOwnSchema(t, postgresConfig(t))
+			db := connectTo(config)(t)
+			require.NoError(t, periodic.Migrate(t.Context(), db, sqlfence.PostgreSQL))
+			cluster := locktest.New(t, 3)
+			start := time.Now().Truncate(time.Second)
+			due := start.Add(settleTime + idleTime)
+			const insert = `INSERT INTO palisade_job SELECT 'job ' || n, $1, $1 FROM generate_series(1, $2::int) n`
+			_, err := db.Exec(insert, start.Format(time.RFC3339), jobs)
+			require.NoError(t, err)
+			schedule := func(from time.Time) time.Time {
+				if from.Before(due) {
+					return due
+				}
+				return from.AddDate(1, 0, 0)
+			}
+
+			ctx, cancel := context.WithCancel(t.Context())
+			var running sync.WaitGroup
+			defer running.Wait()
+			defer cancel()
+			var pools []*sql.DB
+			for _, n := range cluster.Nodes() {
+				own := pool(t, stdlib.OpenDB(*config))
+				pools = append(pools, own)
+				runner := newRunner(t, n.Coordinator(), own)
+				for i := range jobs {
+					job := periodic.Job{Name: fmt.Sprint("job ", i+1), Schedule: schedule, Start: start}
+					running.Go(func() { _ = runner.Run(ctx, job, noSave) })
+				}
+			}
+
+			entries := func() (n uint64) {
+				for _, g := range cluster.Node(1).Coordinator().Status().Groups {
+					n += g.AppliedIndex
+				}
+				return n
+			}
+			time.Sleep(time.Until(due.Add(-idleTime)))
+			before := entries()
+			time.Sleep(time.Until(due.Add(-100 * time.Millisecond)))
+			idleEntries := entries() - before
+
+			f := fixture{db: db}
+			testutil.Poll(t, "the jobs", func() bool { return f.queryInt(t, `SELECT count(*) FROM palisade_job WHERE finished = started`) == 0 })
+			took := time.Since(due)
+			peak := 0
+			for _, own := range pools {
+				peak = max(peak, own.Stats().OpenConnections) // the pool keeps all that it has opened
+			}
+			require.LessOrEqual(t, peak, periodic.DefaultMaxRuns+1)
+			t.Logf("%v, or %v for each job; at most %d connections in a process; %d Raft entries while idle",
+				took.Round(time.Millisecond), took/time.Duration(jobs), peak, idleEntries)
+		})
+	}
+}
+
+func newRunner(t *testing.T, c *coordinator.Coordinator, db *sql.DB) *periodic.Runner[*sql.Tx] {
+	guard, err := sqlfence.New(db, sqlfence.PostgreSQL, sqlfence.Config{})
+	require.NoError(t, err)
+	runner, err := periodic.New(c, guard, periodic.Config{})
+	require.NoError(t, err)
+	return runner
+}
+
+func noSave(context.Context, periodic.Period) (func(context.Context, *sql.Tx) error, error) {
+	return nil, nil
+}

@@ -1,0 +1,148 @@
+package drivertest
+
+import (
+	"context"
+	"database/sql"
+	"os"
+	"os/exec"
+	"os/signal"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/periodic"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token/sqlfence"
+)
+
+const (
+	jobPeriod   = 2 * time.Second
+	jobWorkTime = time.Second
+	jobTTL      = 3 * time.Second
+)
+
+// childRunsJob runs a job until SIGTERM. Its work records the process's ID in the table worker.
+func childRunsJob() error {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	db, err := sql.Open("pgx", os.Getenv("DATABASE"))
+	if err != nil {
+		return err
+	}
+	guard, err := sqlfence.New(db, sqlfence.PostgreSQL, sqlfence.Config{IdleTimeout: jobTTL})
+	if err != nil {
+		return err
+	}
+	work := func(ctx context.Context, p periodic.Period) (func(context.Context, *sql.Tx) error, error) {
+		if _, err := db.ExecContext(ctx, `INSERT INTO worker (pid) VALUES ($1)`, os.Getpid()); err != nil {
+			return nil, err
+		}
+		time.Sleep(jobWorkTime)
+		return func(ctx context.Context, tx *sql.Tx) error {
+			_, err := tx.ExecContext(ctx, `INSERT INTO bill (begins, ends) VALUES ($1, $2)`, p.From, p.To)
+			return err
+		}, nil
+	}
+
+	cfg, err := member.ConfigFromEnv()
+	if err != nil {
+		return err
+	}
+	return member.Run(ctx, cfg, func(ctx context.Context, c *coordinator.Coordinator) error {
+		runner, err := periodic.New(c, guard, periodic.Config{})
+		if err != nil {
+			return err
+		}
+		return runner.Run(ctx, periodic.Job{Name: "billing", Schedule: periodic.Every(jobPeriod), StartWhenCreated: true}, work)
+	})
+}
+
+// Each signal hits the process that is working on a period.
+func TestPeriodic_RealProcesses(t *testing.T) {
+	testutil.Nightly(t)
+	server := newServer(t)
+	config := server.config(t)
+	f := fixture{db: connectTo(config)(t)}
+	require.NoError(t, periodic.Migrate(t.Context(), f.db, sqlfence.PostgreSQL))
+	f.exec(t, `CREATE TABLE worker (seq serial, pid bigint); CREATE TABLE bill (seq serial, begins timestamptz, ends timestamptz)`)
+
+	binary, err := os.Executable()
+	require.NoError(t, err)
+	var logs testutil.Buffer
+	seeds := testutil.ReserveAddrs(t, 3)
+	dirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
+	processes := make([]*exec.Cmd, len(seeds))
+	start := func(i int) {
+		processes[i] = exec.Command(binary)
+		processes[i].Stderr = &logs
+		processes[i].Env = []string{
+			childEnv + "=job", "DATABASE=" + config.ConnString(), "PALISADE_CLUSTER=billing", "PALISADE_INSECURE=true",
+			"PALISADE_DIR=" + dirs[i], "PALISADE_STORAGE=persistent", "PALISADE_SEEDS=" + strings.Join(seeds, ","), "PALISADE_LISTEN=" + seeds[i],
+			"PALISADE_ELECTION_TIMEOUT=500ms", "PALISADE_MAX_TTL=" + jobTTL.String(), "PALISADE_TTL=" + jobTTL.String(),
+		}
+		require.NoError(t, processes[i].Start())
+	}
+	for i := range processes {
+		start(i)
+	}
+	t.Cleanup(func() {
+		for _, p := range processes {
+			_ = p.Process.Kill()
+			_ = p.Wait()
+		}
+		if t.Failed() {
+			t.Log(logs.String())
+		}
+	})
+
+	awaitRow := func(table string) {
+		before := f.queryInt(t, `SELECT count(*) FROM `+table)
+		testutil.Poll(t, "a row in "+table, func() bool { return f.queryInt(t, `SELECT count(*) FROM `+table) > before })
+	}
+	signalWorker := func(s syscall.Signal) int {
+		awaitRow("worker")
+		pid := f.queryInt(t, `SELECT pid FROM worker ORDER BY seq DESC LIMIT 1`)
+		i := slices.IndexFunc(processes, func(p *exec.Cmd) bool { return int64(p.Process.Pid) == pid })
+		require.NoError(t, processes[i].Process.Signal(s))
+		return i
+	}
+	const rounds = 2
+	for range rounds {
+		killed := signalWorker(syscall.SIGKILL)
+		require.Error(t, processes[killed].Wait())
+		start(killed)
+
+		paused := signalWorker(syscall.SIGSTOP)
+		awaitRow("bill")
+		require.NoError(t, processes[paused].Process.Signal(syscall.SIGCONT))
+
+		for i, p := range processes {
+			require.NoError(t, p.Process.Signal(syscall.SIGTERM))
+			require.NoError(t, p.Wait())
+			start(i)
+			awaitRow("bill")
+		}
+
+		awaitRow("worker")
+		server.stop(t)
+		server.start(t)
+		f.db = connectTo(config)(t)
+	}
+
+	end := time.Now()
+	testutil.Poll(t, "the job to catch up", func() bool { return f.queryInt(t, `SELECT count(*) FROM bill WHERE ends > $1`, end) > 0 })
+	const countBreaks = `
+SELECT count(*) FROM (SELECT begins, lag(ends) OVER (ORDER BY seq) AS previous FROM bill) b
+WHERE begins <> coalesce(previous, (SELECT started::timestamptz FROM palisade_job))`
+	require.Zero(t, f.queryInt(t, countBreaks), "a period was repeated, omitted or out of order")
+	bills := f.queryInt(t, `SELECT count(*) FROM bill`)
+	works := f.queryInt(t, `SELECT count(*) FROM worker`)
+	require.Greater(t, works, bills, "no fault has interrupted a period")
+	t.Logf("%d periods, %d calls of the work", bills, works)
+}
