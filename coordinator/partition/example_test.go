@@ -3,10 +3,14 @@ package partition_test
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"log"
+	"sync"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/partition"
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
@@ -90,11 +94,44 @@ func ExampleRouter() {
 	forward := func(ctx context.Context, owner partition.Owner) error { return send(ctx, owner.Value, request) }
 	var err error
 
-	// Where a request arrives:
-	err = router.Do(ctx, request.Account, local, forward)
-	log.Print(err)
+	// Where any request arrives. ErrNotOwner means that it must go elsewhere.
+	turn, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	err = router.DoLocal(turn, request.Account, local)
 
-	// Where a forwarded request arrives. ErrNotOwner means that it must go elsewhere.
-	err = router.DoLocal(ctx, request.Account, local)
+	// Unless it was forwarded:
+	if errors.Is(err, partition.ErrNotOwner) {
+		err = router.Do(ctx, request.Account, local, forward)
+	}
 	log.Print(err)
+}
+
+// This Service counts in memory, so a move resets its counters. docs/routing.md has one that stores
+// its state.
+func ExampleService() {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	c, err := member.Open(ctx, member.Config{Development: true})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	counters := partition.NewService[*sync.Map](partition.New(c, "counters", 8), partition.ServiceConfig{})
+	add := counters.Handle("add", func(_ context.Context, counts *sync.Map, key string, n int) (int, error) {
+		count, _ := counts.LoadOrStore(key, 0)
+		sum := count.(int) + n
+		counts.Store(key, sum) // no other call for this key is running
+		return sum, nil
+	})
+	go counters.Run(ctx, func(context.Context, int, *coordinator.Lease) (*sync.Map, error) {
+		return new(sync.Map), nil
+	})
+
+	for range 2 {
+		fmt.Println(add(ctx, "visits", 5))
+	}
+	// Output:
+	// 5 <nil>
+	// 10 <nil>
 }

@@ -2,8 +2,8 @@
 // moves as few as possible when a process starts or stops.
 //
 // The owner of a partition holds an exclusive lease on the key NAME/partition/N, and publishes a
-// value, such as its address. Most programs need only [Set.Run]. A [Router] runs each request in
-// the process that owns its key's partition.
+// value, such as its address. Most programs need only [Set.Run]. A [Service] runs each request in
+// the process that owns its key's partition, and a [Router] does so over a transport of your own.
 //
 // A paused owner can resume after the next one has started. Fence every write with the partition's
 // lease; see package [token].
