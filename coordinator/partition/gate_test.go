@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -19,8 +19,15 @@ import (
 	"github.com/palisade-go/palisade/coordinator/partition"
 )
 
-// maxResumeDelay is how soon after the end of a load all waiting calls must have been sent.
-const maxResumeDelay = 130 * time.Millisecond
+const (
+	// probeInterval is the longest time between two probes of a gate, while few gates are closed.
+	// The shortest is half of that, once the gate has been closed for four times as long.
+	probeInterval = 100 * time.Millisecond
+	// maxResumeDelay is how soon after the end of a load all waiting calls must have been sent. The
+	// next probe takes up to probeInterval. If calls are slow, two probes must then be overdue,
+	// which takes 10 ms each.
+	maxResumeDelay = probeInterval + 30*time.Millisecond
+)
 
 // loadUntil makes every load wait for done, or fail until then if err is not nil.
 func (f *fixture) loadUntil(done <-chan struct{}, err error) {
@@ -47,12 +54,12 @@ func TestDo_ForwardsDoNotGrowWithWaiters(t *testing.T) {
 		crashes     bool
 		refusalTime time.Duration
 		slowEvery   int64         // one refusal in this many takes 200 ms more
-		jitter      time.Duration // each refusal takes up to this much more
+		varies      bool          // once the gate has seen slow refusals, every third takes no time
 	}{
 		"loading":         {},
 		"loading far off": {refusalTime: 80 * time.Millisecond},
 		"some are slow":   {slowEvery: 10},
-		"times vary":      {jitter: 100 * time.Millisecond},
+		"times vary":      {refusalTime: 90 * time.Millisecond, varies: true},
 		"cannot load":     {loadErr: io.EOF},
 		"crashed":         {crashes: true},
 		"dials time out":  {crashes: true, refusalTime: time.Second},
@@ -66,13 +73,15 @@ func TestDo_ForwardsDoNotGrowWithWaiters(t *testing.T) {
 					f.processes[0].Kill()
 				}
 				var forwards atomic.Int64
+				began := time.Now()
 				refuse := func(context.Context, partition.Owner) error {
-					if n := forwards.Add(1); tt.slowEvery > 0 && n%tt.slowEvery == 0 {
+					n := forwards.Add(1)
+					if tt.slowEvery > 0 && n%tt.slowEvery == 0 {
 						time.Sleep(200 * time.Millisecond)
 					}
-					time.Sleep(tt.refusalTime)
-					if tt.jitter > 0 {
-						time.Sleep(rand.N(tt.jitter))
+					isQuick := tt.varies && n%3 == 0 && time.Since(began) > soon
+					if !isQuick {
+						time.Sleep(tt.refusalTime)
 					}
 					return partition.ErrNotOwner
 				}
@@ -92,69 +101,105 @@ func TestDo_ForwardsDoNotGrowWithWaiters(t *testing.T) {
 				cancel()
 				calls.Wait()
 				require.Positive(f, perSecond)
+				// The gate sends at most 20 probes a second, and one more after each that is overdue.
+				// At most one in ten is. If it opened, all waiters would be forwarded.
 				require.Less(f, perSecond, 30.0)
 			})
 		})
 	}
 }
 
+// An outage is a router that has one waiting call for each partition of a large set.
+type outage struct {
+	forwards, finished atomic.Int64
+	first              chan struct{} // closed when a call has finished
+}
+
+// startOutage returns once the gates probe at their longest intervals. It also returns the upper
+// bound of those, which grows by probeInterval for every 64 closed gates.
+func (f *fixture) startOutage() (o *outage, slowestProbe time.Duration) {
+	f.join(1)
+	f.settle(soon) // a new owner would shorten the intervals again
+	_, router := f.caller(f.count)
+	o = &outage{first: make(chan struct{})}
+	var calls sync.WaitGroup
+	f.Cleanup(calls.Wait)
+	for n := range f.count {
+		key := f.keyIn(n)
+		calls.Go(func() {
+			assert.NoError(f, router.Do(f.Context(), key, doNothing, func(ctx context.Context, _ partition.Owner) error {
+				o.forwards.Add(1)
+				return f.processes[0].router.DoLocal(ctx, key, doNothing)
+			}))
+			if o.finished.Add(1) == 1 {
+				close(o.first)
+			}
+		})
+	}
+	slowestProbe = time.Duration(f.count/64) * probeInterval
+	time.Sleep(5 * slowestProbe)
+	return o, slowestProbe
+}
+
+// awaitFirst waits for the first call that finishes. The next probe of any loaded partition is
+// accepted.
+func (f *fixture) awaitFirst(o *outage, slowestProbe time.Duration) {
+	f.Helper()
+	began := time.Now()
+	harness.Receive(f, o.first)
+	require.LessOrEqual(f, time.Since(began), slowestProbe)
+}
+
 func TestDo_ForwardsDoNotGrowWithPartitions(t *testing.T) {
+	const period = 5 * time.Second
 	run(t, 1, 512, func(f *fixture) {
 		loaded := make(chan struct{})
 		f.loadUntil(loaded, nil)
-		f.join(1)
-		_, router := f.caller(f.count)
-		var forwards, finished atomic.Int64
-		const waiters = 1000
-		for i := range waiters {
-			go func() {
-				defer finished.Add(1)
-				key := fmt.Sprint(i)
-				assert.NoError(f, router.Do(f.Context(), key, doNothing, func(ctx context.Context, _ partition.Owner) error {
-					forwards.Add(1)
-					return f.processes[0].router.DoLocal(ctx, key, doNothing)
-				}))
-			}()
-		}
+		o, slowestProbe := f.startOutage()
 
-		time.Sleep(5 * time.Second)
-		forwards.Store(0)
-		time.Sleep(5 * time.Second)
-		require.Less(f, forwards.Load(), int64(5*1000))
+		// Two probes of a gate are over half of slowestProbe apart, so each gate sends at most 13 in
+		// the period. At the full rate, it would send at least 50.
+		o.forwards.Store(0)
+		time.Sleep(period)
+		perGate := 1 + int64(period/(slowestProbe/2))
+		require.LessOrEqual(f, o.forwards.Load(), int64(f.count)*perGate)
+
+		// The first acceptance makes all gates probe at once. If it falls into the very instant of
+		// the loads, some of those probes come too early, and the next round accepts them.
 		close(loaded)
+		f.awaitFirst(o, slowestProbe)
 		time.Sleep(maxResumeDelay)
-		require.EqualValues(f, waiters, finished.Load())
+		require.EqualValues(f, f.count, o.finished.Load())
 	})
 }
 
-// The loads end one after another, as behind a semaphore, so most first probes come too early.
+// The loads end in waves, as behind a semaphore, so most probes of the first round come too early.
+//
+// A round of probes follows the last one after probeInterval, if that has had an acceptance. Without
+// an acceptance, nothing bounds the wait but slowestProbe. So the test ends one wave of loads
+// before each round.
 func TestDo_LargeSetResumesAfterEachLoad(t *testing.T) {
-	const loadInterval = 200 * time.Microsecond
-	run(t, 1, 1024, func(f *fixture) {
-		databaseUp := make(chan struct{})
-		var loads atomic.Int64
-		f.load = func(context.Context, *coordinator.Lease) (*state, error) {
-			<-databaseUp
-			time.Sleep(time.Duration(loads.Add(1)) * loadInterval)
-			return new(state), nil
+	const waves = 4
+	run(t, 1, 512, func(f *fixture) {
+		perWave := f.count / waves
+		mayLoad := make(chan struct{}, f.count)
+		f.loadUntil(mayLoad, nil)
+		loadWave := func() {
+			for range perWave {
+				mayLoad <- struct{}{}
+			}
+			synctest.Wait()
 		}
-		f.join(1)
-		_, router := f.caller(f.count)
-		const waiters = 2000
-		var finished atomic.Int64
-		var calls sync.WaitGroup
-		defer calls.Wait()
-		for i := range waiters {
-			calls.Go(func() {
-				defer finished.Add(1)
-				assert.NoError(f, f.do(f.Context(), router, fmt.Sprint(i), doNothing))
-			})
-		}
+		o, slowestProbe := f.startOutage()
 
-		time.Sleep(10 * time.Second)
-		close(databaseUp)
-		time.Sleep(time.Duration(f.count)*loadInterval + maxResumeDelay)
-		require.EqualValues(f, waiters, finished.Load())
+		loadWave()
+		f.awaitFirst(o, slowestProbe)
+		time.Sleep(probeInterval / 2)
+		for wave := 2; wave <= waves; wave++ {
+			loadWave()
+			time.Sleep(probeInterval)
+			require.EqualValues(f, wave*perWave, o.finished.Load())
+		}
 	})
 }
 
@@ -222,6 +267,8 @@ func TestDo_WaitersTimeOutWhileOthersArrive(t *testing.T) {
 			}
 		}
 		traffic(3 * time.Second)
+		// A probe follows the last one after at least 1 ms and an eighth of the time so far. That makes
+		// 34 until the interval has reached 50 ms, and 52 in the rest of the time.
 		require.Less(f, forwards.Load(), int64(100))
 		isLoaded.Store(true)
 		traffic(time.Second)

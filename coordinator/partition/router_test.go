@@ -111,9 +111,13 @@ func TestDo_WaitingCallsShareLookups(t *testing.T) {
 			}
 			return f.messages(node, 5*time.Second)
 		}
-		few := messages(10)
-		require.Less(f, few, uint64(1000))
-		require.Less(f, messages(1000), 2*few)
+		// After the first 7 rounds of lookups, each waits for at least 50 ms. A round sends one read
+		// for each of a few calls, or else a list, which takes fewer. Up to 30 further messages
+		// connect the client, watch the roster and keep the stream alive.
+		const few = 10
+		const limit = uint64((7+5*time.Second/(50*time.Millisecond))*few + 30)
+		require.LessOrEqual(f, messages(few), limit)
+		require.LessOrEqual(f, messages(1000), limit)
 	})
 }
 
@@ -137,6 +141,7 @@ func TestDo_FailingLoadsCauseNoMoreLookups(t *testing.T) {
 		}
 
 		time.Sleep(period)
+		// Two lists are at least 62 ms apart, and each takes one request for each of the 4 groups.
 		require.Less(f, f.messages(node, period), uint64(500))
 	})
 }

@@ -118,10 +118,14 @@ func TestRun_ManyProcesses(t *testing.T) {
 		f.stop(p)
 		require.Equal(f, owned, f.settle(5*time.Second))
 
+		// Only the new processes take partitions. Each takes at most the share that it has when it
+		// joins, and later joins can only lower that.
+		limit := 0
+		for processes := 50; processes < 60; processes++ {
+			limit += f.count / processes
+		}
 		f.join(10)
-		moves := len(f.settle(10 * time.Second))
-		needed := len(f.ownedBy(f.processes[49:]...))
-		require.LessOrEqual(f, moves, needed+needed/4)
+		require.LessOrEqual(f, len(f.settle(10*time.Second)), limit)
 	})
 }
 
