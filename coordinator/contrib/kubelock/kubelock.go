@@ -26,7 +26,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -204,18 +203,20 @@ func (l *Lock) Run(ctx context.Context, config leaderelection.LeaderElectionConf
 	return cause
 }
 
-// checkOptions refuses the options with which Run would neither lead nor return. It finds them by
-// name, because older versions of client-go lack them.
+// checkOptions refuses the options with which Run would neither lead nor return.
 //
 // With Coordinated, the elector waits for the API server to assign the lock. With Recovery, the
 // elector continues after an outage has stopped the work. It then renews the key, but does not
 // start the work again.
 func checkOptions(config leaderelection.LeaderElectionConfig) error {
-	for _, name := range []string{"Coordinated", "Recovery"} {
-		option := reflect.ValueOf(config).FieldByName(name)
-		if option.IsValid() && !option.IsZero() {
-			return fmt.Errorf("kubelock: %w: the option %s is not supported: leave it unset", coordinator.ErrInvalid, name)
-		}
+	unsupported := func(name string) error {
+		return fmt.Errorf("kubelock: %w: the option %s is not supported: leave it unset", coordinator.ErrInvalid, name)
+	}
+	switch {
+	case config.Coordinated:
+		return unsupported("Coordinated")
+	case config.Recovery != nil:
+		return unsupported("Recovery")
 	}
 	return nil
 }

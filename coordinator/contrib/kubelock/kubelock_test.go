@@ -2,7 +2,6 @@ package kubelock_test
 
 import (
 	"context"
-	"reflect"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -233,19 +232,14 @@ func TestRun_EndsWithWork(t *testing.T) {
 	})
 }
 
-// The options are newer than the client-go that go.mod requires, so only "make upgrade" tests them.
 func TestRun_RefusesUnsupportedOptions(t *testing.T) {
-	for _, name := range []string{"Coordinated", "Recovery"} {
+	for name, set := range map[string]func(*leaderelection.LeaderElectionConfig){
+		"Coordinated": func(config *leaderelection.LeaderElectionConfig) { config.Coordinated = true },
+		"Recovery":    func(config *leaderelection.LeaderElectionConfig) { config.Recovery = new(leaderelection.RecoveryConfig) },
+	} {
 		t.Run(name, func(t *testing.T) {
 			config := runConfig(func(context.Context) {})
-			switch option := reflect.ValueOf(&config).Elem().FieldByName(name); option.Kind() {
-			case reflect.Bool:
-				option.SetBool(true)
-			case reflect.Pointer:
-				option.Set(reflect.New(option.Type().Elem()))
-			default:
-				t.Skip("this version of client-go lacks the option")
-			}
+			set(&config)
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
