@@ -98,12 +98,12 @@ func TestApply_MemoryIsBounded(t *testing.T) {
 // An interceptedConn passes each statement to intercept, and drops it if that returns true.
 type interceptedConn struct {
 	net.Conn
-	intercept func(conn net.Conn, statement string) bool
+	intercept func(statement string) bool
 }
 
 func (c interceptedConn) Write(message []byte) (int, error) {
 	const headerBytes = 5 // the type Q, and the length
-	if message[0] == 'Q' && c.intercept(c.Conn, string(bytes.TrimRight(message[headerBytes:], "\x00"))) {
+	if message[0] == 'Q' && c.intercept(string(bytes.TrimRight(message[headerBytes:], "\x00"))) {
 		return len(message), nil
 	}
 	return c.Conn.Write(message)
@@ -111,7 +111,7 @@ func (c interceptedConn) Write(message []byte) (int, error) {
 
 // openIntercepted returns a pool whose statements pass through intercept. It uses the simple
 // protocol, in which a statement contains its arguments, so that a test can send it later.
-func openIntercepted(t *testing.T, dsn string, intercept func(conn net.Conn, statement string) bool) *sql.DB {
+func openIntercepted(t *testing.T, dsn string, intercept func(statement string) bool) *sql.DB {
 	config, err := pgx.ParseConfig(dsn + " sslmode=disable default_query_exec_mode=simple_protocol")
 	require.NoError(t, err)
 	dial := config.DialFunc
@@ -127,7 +127,7 @@ func openIntercepted(t *testing.T, dsn string, intercept func(conn net.Conn, sta
 func TestApply_NumberOfStatements(t *testing.T) {
 	_, dsn := dbtest.New(t)
 	var statements atomic.Int64
-	s, _ := startPair(t, openIntercepted(t, dsn, func(_ net.Conn, statement string) bool {
+	s, _ := startPair(t, openIntercepted(t, dsn, func(statement string) bool {
 		if strings.Contains(statement, "'ada'") || strings.HasPrefix(strings.ToUpper(statement), "BEGIN") {
 			statements.Add(1)
 		}
@@ -159,7 +159,7 @@ func TestApply_WriteArrivesAfterTimeout(t *testing.T) {
 			t.Parallel()
 			db, dsn := dbtest.New(t)
 			var delayed atomic.Pointer[string]
-			s, _ := startPair(t, openIntercepted(t, dsn, func(_ net.Conn, statement string) bool {
+			s, _ := startPair(t, openIntercepted(t, dsn, func(statement string) bool {
 				return strings.Contains(statement, "'slow'") && delayed.CompareAndSwap(nil, &statement)
 			}))
 			arrive := func() {
@@ -185,22 +185,21 @@ func TestApply_WriteArrivesAfterTimeout(t *testing.T) {
 	}
 }
 
-// A write commits, but its connection breaks before the answer. The driver then sends it again.
+// A write commits, but its answer is lost. A driver or a proxy then sends it again.
 func TestApply_DriverRepeatsWrite(t *testing.T) {
 	db, dsn := dbtest.New(t)
-	var sent atomic.Int64
-	s, _ := startPair(t, openIntercepted(t, dsn, func(conn net.Conn, statement string) bool {
-		if !strings.Contains(statement, "'cut'") || sent.Add(1) > 1 {
-			return false
+	var repeated atomic.Int64
+	s, _ := startPair(t, openIntercepted(t, dsn, func(statement string) bool {
+		if strings.Contains(statement, "'cut'") {
+			repeated.Add(1)
+			_, err := db.Exec(statement) // the first copy
+			assert.NoError(t, err)
 		}
-		_, err := db.Exec(statement)
-		assert.NoError(t, err)
-		assert.NoError(t, conn.Close())
-		return true
+		return false
 	}))
 	require.Equal(t, balanceOf(100), s.do(t.Context(), call{"ada", "1", 100}))
 	require.Equal(t, balanceOf(110), s.do(t.Context(), call{"ada", "cut", 10}))
-	require.EqualValues(t, 2, sent.Load())
+	require.EqualValues(t, 1, repeated.Load())
 	require.Equal(t, balanceOf(111), s.do(t.Context(), call{"ada", "2", 1}))
 }
 
