@@ -9,10 +9,13 @@ updates:
     groups:
       go:
         patterns: ["*"]
-    # A newer requirement raises that module in every program that adds Palisade, so the others keep
-    # their oldest versions; see "Dependencies" in CONTRIBUTING.md.
     allow:
-      - dependency-name: github.com/cockroachdb/pebble/v2 # stores the Raft log
+      - dependency-type: all
+    # See "Dependencies" in CONTRIBUTING.md.
+    ignore:
+      - dependency-name: github.com/lni/*
+      - dependency-name: github.com/cockroachdb/pebble
+      - dependency-name: github.com/palisade-go/palisade*
 
   - package-ecosystem: github-actions
     directory: /

@@ -55,8 +55,8 @@ func abbreviate(message string) string {
 }
 
 // escape replaces unprintable characters, except newlines, with JSON escapes. Package
-// json leaves DEL, C1 controls and bidirectional overrides in its output. Since Go 1.27, it also
-// leaves the replacement character for invalid UTF-8, which earlier versions escaped.
+// json leaves DEL, C1 controls and bidirectional overrides in its output. It also leaves the
+// replacement character that stands for invalid UTF-8.
 func escape(s string) string {
 	var b strings.Builder
 	for _, r := range s {
