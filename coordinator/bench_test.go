@@ -12,14 +12,12 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/dashboard"
 	"github.com/palisade-go/palisade/coordinator/logs"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/metrics"
-	"github.com/palisade-go/palisade/coordinator/tracing"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -62,25 +60,18 @@ func BenchmarkPairs(b *testing.B) {
 
 // BenchmarkObservers measures the overhead of the built-in observers. It
 // alternates between a cluster with observers and one without, and reports the
-// quartiles of the wall time and CPU time ratios. Spans are sampled at 1% or 100%
-// and are not exported.
+// quartiles of the wall time and CPU time ratios. Package tracing has its own.
 func BenchmarkObservers(b *testing.B) {
 	quiet := slog.New(slog.NewTextHandler(io.Discard, nil))
-	untraced := []func() coordinator.Observer{
+	observers := []func() coordinator.Observer{
 		func() coordinator.Observer { return metrics.New() },
 		func() coordinator.Observer { return logs.New(quiet, logs.Options{}) },
 		func() coordinator.Observer { return dashboard.New(dashboard.Options{}) },
 	}
-	traced := func(ratio float64) []func() coordinator.Observer {
-		spans := sdktrace.NewTracerProvider(sdktrace.WithSampler(sdktrace.TraceIDRatioBased(ratio)), sdktrace.WithSpanProcessor(discardSpans{}))
-		return append(slices.Clone(untraced), func() coordinator.Observer { return tracing.New(spans, tracing.Options{}) })
-	}
 	for _, workers := range []int{1, 16, 64} {
 		b.Run(fmt.Sprintf("%dWorkers", workers), func(b *testing.B) {
 			b.Run("None", func(b *testing.B) { benchmarkObservers(b, workers, nil) }) // measures the noise
-			b.Run("LogsMetricsDashboard", func(b *testing.B) { benchmarkObservers(b, workers, untraced) })
-			b.Run("AndSomeTraces", func(b *testing.B) { benchmarkObservers(b, workers, traced(0.01)) })
-			b.Run("AndAllTraces", func(b *testing.B) { benchmarkObservers(b, workers, traced(1)) })
+			b.Run("LogsMetricsDashboard", func(b *testing.B) { benchmarkObservers(b, workers, observers) })
 		})
 	}
 }
@@ -108,14 +99,6 @@ func benchmarkObservers(b *testing.B, workers int, observers []func() coordinato
 	}
 	b.ReportMetric(0, "ns/op")
 }
-
-// discardSpans is a no-op span processor. The SDK needs one to record spans.
-type discardSpans struct{}
-
-func (discardSpans) OnStart(context.Context, sdktrace.ReadWriteSpan) {}
-func (discardSpans) OnEnd(sdktrace.ReadOnlySpan)                     {}
-func (discardSpans) Shutdown(context.Context) error                  { return nil }
-func (discardSpans) ForceFlush(context.Context) error                { return nil }
 
 func benchmarkPairs(b *testing.B, nodes []*coordinator.Coordinator, workers int, key func(worker int) string) {
 	b.ReportAllocs()

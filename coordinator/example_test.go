@@ -18,14 +18,12 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
-	"go.opentelemetry.io/otel"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/dashboard"
 	"github.com/palisade-go/palisade/coordinator/logs"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/metrics"
-	"github.com/palisade-go/palisade/coordinator/tracing"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
 	"github.com/palisade-go/palisade/token/sqlfence"
@@ -449,8 +447,8 @@ func exportEveryMinute(ctx context.Context, c *coordinator.Coordinator) error {
 // passes the lease's token with every write.
 func export(context.Context, *coordinator.Lease) error { return nil }
 
-// This example chooses the observers one by one. Package observe installs the first three in one
-// call.
+// This example chooses the observers one by one. Package observe installs them in one call. The
+// module coordinator/tracing has one more.
 func ExampleObserver() {
 	ctx, mux := context.Background(), http.NewServeMux()
 	cfg := member.Config{Dir: "locks", Size: 1}
@@ -462,7 +460,6 @@ func ExampleObserver() {
 		m,
 		d,
 		logs.New(slog.Default(), logs.Options{}),
-		tracing.New(otel.GetTracerProvider(), tracing.Options{}),
 	}
 	prometheus.MustRegister(m)
 	mux.Handle("/metrics", promhttp.Handler())

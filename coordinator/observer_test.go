@@ -10,8 +10,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
-	sdktrace "go.opentelemetry.io/otel/sdk/trace"
-	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
@@ -19,7 +17,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/logs"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/metrics"
-	"github.com/palisade-go/palisade/coordinator/tracing"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -505,19 +502,18 @@ func TestObserver_LogReplayDuringOpen(t *testing.T) {
 	})
 }
 
-// The logs, metrics and tracing packages test their output in detail. This test
+// The logs and metrics packages test their output in detail. This test
 // connects them to a real node.
 func TestObserver_BuiltInObservers(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		var output testutil.Buffer
-		m, spans := metrics.New(), tracetest.NewSpanRecorder()
+		m := metrics.New()
 		registry := prometheus.NewPedanticRegistry()
 		registry.MustRegister(m)
 		_, n := r.setup(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
 			cfg.Observers = []coordinator.Observer{
 				m,
 				logs.New(slog.New(slog.NewTextHandler(&output, nil)), logs.Options{}),
-				tracing.New(sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans)), tracing.Options{}),
 			}
 		}))
 		lease := n.Acquire(t, "key", coordinator.WithMaxHold(harness.TTL))
@@ -526,11 +522,6 @@ func TestObserver_BuiltInObservers(t *testing.T) {
 		n.Close() // flushes the events
 
 		require.Contains(t, output.String(), "to=lost")
-		var names []string
-		for _, span := range spans.Ended() {
-			names = append(names, span.Name())
-		}
-		require.Subset(t, names, []string{"palisade.acquire", "palisade.hold"})
 		families, err := registry.Gather()
 		require.NoError(t, err)
 		counters := make(map[string]float64)

@@ -1,5 +1,6 @@
 // Package tracing records coordinator events as OpenTelemetry spans. It depends
-// only on the OpenTelemetry API; the application supplies the SDK.
+// only on the OpenTelemetry API; the application supplies the SDK. It is a module of its own, so
+// that Palisade raises OpenTelemetry only in the programs that import it.
 //
 //	cfg.Observers = append(cfg.Observers, tracing.New(otel.GetTracerProvider(), tracing.Options{}))
 //

@@ -33,7 +33,7 @@ type Connector interface{ Open() }
 `
 
 func nestedGoMod(dir string) string {
-	return "module " + rootModule + "/" + dir + "\n\ngo 1.25.0\n\nrequire " + rootModule + " v0.0.0\n\nreplace " + rootModule + " => ../\n"
+	return "module " + rootModule + "/" + dir + "\n\ngo 1.27.0\n\nrequire " + rootModule + " v0.0.0\n\nreplace " + rootModule + " => ../\n"
 }
 
 func dataDir(version string) string {
@@ -45,7 +45,7 @@ func newRepository(t *testing.T) string {
 	source := t.TempDir()
 	for name, text := range map[string]string{
 		"CHANGELOG.md":              "## Unreleased\n\n## 0.2.0\n\n## 0.1.0\n",
-		"go.mod":                    "module " + rootModule + "\n\ngo 1.25.0\n",
+		"go.mod":                    "module " + rootModule + "\n\ngo 1.27.0\n",
 		"lib/lib.go":                librarySource,
 		"internal/hidden/hidden.go": "package hidden\n\nfunc Unused() {}\n",
 		"token/sqlfence/driver.go":  sqlfenceSource,

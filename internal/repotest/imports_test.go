@@ -45,7 +45,7 @@ func requireNoMember(t *testing.T, dir string, packages ...string) {
 
 func TestCallers_LinkNoMember(t *testing.T) {
 	packages := []string{clientProgram}
-	for _, name := range []string{"cmd/palisadectl", "election", "dashboard", "logs", "metrics", "observe", "admin", "tracing"} {
+	for _, name := range []string{"cmd/palisadectl", "election", "dashboard", "logs", "metrics", "observe", "admin", "partition", "periodic"} {
 		packages = append(packages, root+"coordinator/"+name)
 	}
 	requireNoMember(t, ".", packages...)
@@ -56,7 +56,7 @@ func TestAdapters_LinkNoMember(t *testing.T) {
 	adapters, err := filepath.Glob("../../coordinator/contrib/*/go.mod")
 	require.NoError(t, err)
 	require.NotEmpty(t, adapters)
-	for _, adapter := range adapters {
+	for _, adapter := range append(adapters, "../../coordinator/tracing/go.mod") {
 		requireNoMember(t, filepath.Dir(adapter), ".")
 	}
 }
