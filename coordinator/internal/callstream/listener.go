@@ -138,7 +138,7 @@ func (h *Hub) removeStream(s *service, peer transport.Identity) {
 
 // serveStream starts the calls of a stream until that ends.
 func (h *Hub) serveStream(s *service, stream *netstream.Stream) {
-	c := newConn(stream)
+	c := newConn(h, stream)
 	open, askToClose := context.WithCancel(s.ctx)
 	defer askToClose()
 	stopWatching := context.AfterFunc(open, func() {
@@ -184,6 +184,7 @@ func (h *Hub) start(s *service, r *Request, respond func(*reply)) error {
 		return ErrFull
 	}
 	go func() {
+		growStack(0)
 		a := &reply{budget: &h.accepted, reserved: size}
 		a.Answer = Answer{Status: StatusUnknown, Text: "the handler has called runtime.Goexit"}
 		defer func() {
@@ -194,6 +195,16 @@ func (h *Hub) start(s *service, r *Request, respond func(*reply)) error {
 		a.Answer = s.Run(r)
 	}()
 	return nil
+}
+
+// growStack makes a new goroutine's stack large enough for a typical call, while that is cheap.
+// Otherwise the runtime copies it twice from within the decoder, which takes a tenth of a short
+// call's time. The index keeps the compiler from removing the array.
+//
+//go:noinline
+func growStack(index int) byte {
+	var frame [4 << 10]byte
+	return frame[index]
 }
 
 // A reply is an answer that waits to be sent.
