@@ -154,8 +154,7 @@ func TestLogger_CopiesStrings(t *testing.T) {
 		logger.Warn(reused.New("second"), slog.Group(reused.New("c"), reused.New("d"), reused.New("2")))
 		reused.Overwrite()
 
-		time.Sleep(time.Minute)
-		synctest.Wait()
+		synctest.Sleep(time.Minute)
 		require.Contains(t, output.String(), "msg=second a=1 b.c.d=2")
 	})
 }

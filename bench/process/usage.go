@@ -1,7 +1,6 @@
 package process
 
 import (
-	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -59,7 +58,8 @@ func statOf(pid int) (stat, error) {
 // parseStat parses the fields after the command name, which may itself contain
 // spaces and parentheses.
 func parseStat(text []byte) (stat, error) {
-	fields := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
+	_, afterName, _ := strings.CutLast(string(text), ")")
+	fields := strings.Fields(afterName)
 	const parent, user, system = 1, 11, 12 // offsets from the state field
 	if len(fields) <= system {
 		return stat{}, fmt.Errorf("malformed process stat %q", text)

@@ -87,7 +87,7 @@ func (r *recent) stateChanged(e *coordinator.StateEvent) {
 		for _, key := range e.Keys {
 			r.hotKeys.Add(e.At, key, int64(e.Duration), busy)
 		}
-		if refusal := (*coordinator.DeadlockError)(nil); errors.As(e.Err, &refusal) {
+		if refusal, ok := errors.AsType[*coordinator.DeadlockError](e.Err); ok {
 			r.deadlocks.add(newDeadlock(e.At, refusal.Cycle))
 		}
 	case coordinator.StateLost:

@@ -83,8 +83,7 @@ func TestOpen_DamagedFiles(t *testing.T) {
 			for range 50 {
 				last = acquireAndRelease(t, c, key)
 			}
-			time.Sleep(time.Second)
-			synctest.Wait()
+			synctest.Sleep(time.Second)
 			images["crashed"] = readFiles(t, dir)
 			require.NoError(t, c.Close())
 			images["closed"] = readFiles(t, dir)

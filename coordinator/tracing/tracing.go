@@ -166,8 +166,7 @@ func (o *observer) errorStatus(e *coordinator.StateEvent) string {
 // holderLinks returns links to the holders that blocked a request.
 func holderLinks(e *coordinator.StateEvent) (links []trace.Link) {
 	holders := e.BlockedBy
-	var locked *coordinator.LockedError
-	if e.Result != coordinator.ResultTimeout && errors.As(e.Err, &locked) {
+	if locked, ok := errors.AsType[*coordinator.LockedError](e.Err); ok && e.Result != coordinator.ResultTimeout {
 		holders = locked.Holders
 	}
 	for _, h := range holders {

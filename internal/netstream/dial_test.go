@@ -276,8 +276,7 @@ func TestResolver_ChangedAddress(t *testing.T) {
 		withPlaintext(t, func(t *testing.T, n *testNetwork) {
 			dialer := moved(t, n)
 			require.ErrorIs(t, dialer.dialError(t, "node:7400"), netstream.ErrRefused)
-			time.Sleep(time.Second)
-			synctest.Wait()
+			synctest.Sleep(time.Second)
 			dialer.requireDialTakes(t, 0)
 		})
 	})

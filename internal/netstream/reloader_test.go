@@ -165,8 +165,7 @@ func TestReloader_WarnsUntilRotated(t *testing.T) {
 		r := newReloader(t, transport.TLS{Source: source})
 		go r.Run(t.Context())
 		after := func(d time.Duration) int {
-			time.Sleep(d)
-			synctest.Wait()
+			synctest.Sleep(d)
 			return r.logged(expiringMessage)
 		}
 		require.Equal(t, 0, after(44*time.Minute))

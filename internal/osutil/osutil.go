@@ -12,14 +12,14 @@ import (
 // IsShortage reports whether err was caused by a lack of file descriptors, kernel
 // memory or disk space.
 func IsShortage(err error) bool {
-	var errno syscall.Errno
-	return errors.As(err, &errno) && slices.Contains(shortageErrors, errno)
+	errno, ok := errors.AsType[syscall.Errno](err)
+	return ok && slices.Contains(shortageErrors, errno)
 }
 
 // IsDiskFull reports whether err was caused by a lack of disk space, or by a quota.
 func IsDiskFull(err error) bool {
-	var errno syscall.Errno
-	return errors.As(err, &errno) && slices.Contains(diskFullErrors, errno)
+	errno, ok := errors.AsType[syscall.Errno](err)
+	return ok && slices.Contains(diskFullErrors, errno)
 }
 
 // Rename is like [os.Rename], with the retries of [RetryIfBusy].

@@ -16,7 +16,7 @@ import (
 
 // driverChange matches apidiff's message about one of sqlfence's driver interfaces, which are
 // outside the compatibility promise.
-var driverChange = regexp.MustCompile(`^\./token/sqlfence\.(Driver|Conn|Transaction|NewWithDriver|FenceWithDriver)\b`)
+var driverChange = regexp.MustCompile(`^\./token/sqlfence\.(Driver|Conn|Transaction|NewWithDriver|FenceWithDriver|\(\*Guard\[Tx\]\)\.Driver)\b`)
 
 // checkAPI compares the public API of the working tree with that of the latest release, and prints
 // the differences to out. It returns an error if one of them is incompatible, unless the newest

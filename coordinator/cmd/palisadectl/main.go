@@ -282,8 +282,7 @@ func retryRemoval(ctx context.Context, c *cli, remove func(context.Context) erro
 	mayBeApplied := false
 	_, err := retry(ctx, c, func(ctx context.Context) (struct{}, error) {
 		err := remove(ctx)
-		var failure *coordinator.Error
-		if errors.As(err, &failure) && failure.Outcome != coordinator.OutcomeNotApplied {
+		if failure, ok := errors.AsType[*coordinator.Error](err); ok && failure.Outcome != coordinator.OutcomeNotApplied {
 			mayBeApplied = true
 		}
 		return struct{}{}, err

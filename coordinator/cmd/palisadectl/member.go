@@ -139,8 +139,8 @@ func (c *cli) commit(ctx context.Context, client *coordinator.Coordinator, ch ch
 		}
 		return admin.RemoveMember(ctx, client, ch.Member)
 	})
-	var failure *coordinator.Error
-	if errors.As(err, &failure) && failure.Outcome == coordinator.OutcomeUnknown && client.Status().ClusterID != 0 {
+	failure, ok := errors.AsType[*coordinator.Error](err)
+	if ok && failure.Outcome == coordinator.OutcomeUnknown && client.Status().ClusterID != 0 {
 		return fmt.Errorf("%w; the change may still take effect: check 'palisadectl status' or repeat the command", failure.Err)
 	}
 	return err

@@ -1,12 +1,12 @@
 package main
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"unsafe"
 
@@ -56,7 +56,7 @@ func listProcesses() ([]process, error) {
 			continue // it has exited
 		}
 		// The line starts with "pid (name) state parent group". The name may contain any character.
-		fields := string(stat[bytes.LastIndexByte(stat, ')')+1:])
+		_, fields, _ := strings.CutLast(string(stat), ")")
 		p := process{pid: pid}
 		var state string
 		if _, err := fmt.Sscan(fields, &state, &p.parent, &p.group); err == nil {

@@ -37,8 +37,7 @@ func requireQuorum(ctx context.Context, client *coordinator.Coordinator, needs g
 	if err == nil || problem == "" {
 		return err
 	}
-	var failure *coordinator.Error
-	if errors.As(err, &failure) && failure.Outcome == coordinator.OutcomeUnknown {
+	if failure, ok := errors.AsType[*coordinator.Error](err); ok && failure.Outcome == coordinator.OutcomeUnknown {
 		problem += "; the change may still take effect"
 	}
 	return exitf(exitUnavailable, "%s: see 'palisadectl status'", problem)

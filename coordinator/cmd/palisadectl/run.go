@@ -231,8 +231,8 @@ func (c *cli) acquire(ctx context.Context, client *coordinator.Coordinator, key 
 	// Try first, because Acquire would wait indefinitely for a mistyped endpoint.
 	opts := o.acquireOptions()
 	lease, err := retry(ctx, c, func(ctx context.Context) (*coordinator.Lease, error) { return client.TryAcquire(ctx, key, opts...) })
-	var locked *coordinator.LockedError
-	if !errors.As(err, &locked) {
+	locked, ok := errors.AsType[*coordinator.LockedError](err)
+	if !ok {
 		return lease, err
 	}
 	if o.try {

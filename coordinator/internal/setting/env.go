@@ -106,7 +106,7 @@ func (e *Env) List(s Setting) []string {
 }
 
 // parse converts the value of s. want completes the phrase "must be".
-func parse[T any](e *Env, s Setting, want string, convert func(string) (T, error)) T {
+func (e *Env) parse[T any](s Setting, want string, convert func(string) (T, error)) T {
 	var zero T
 	if e.String(s) == "" {
 		return zero
@@ -121,9 +121,9 @@ func parse[T any](e *Env, s Setting, want string, convert func(string) (T, error
 
 // parseNonzero is like parse, but rejects zero. In a field, zero selects the default. Whoever sets
 // a variable to 0 more likely means "none" or "no limit", and would not notice the default.
-func parseNonzero[T comparable](e *Env, s Setting, want string, convert func(string) (T, error)) T {
+func (e *Env) parseNonzero[T comparable](s Setting, want string, convert func(string) (T, error)) T {
 	var zero T
-	value := parse(e, s, want, convert)
+	value := e.parse(s, want, convert)
 	if value == zero && e.String(s) != "" && e.Known(s) {
 		e.Rejectf(s, "%v is %.64q: must be positive; unset it to use the default", s, e.String(s))
 	}
@@ -131,22 +131,22 @@ func parseNonzero[T comparable](e *Env, s Setting, want string, convert func(str
 }
 
 // Bool parses true or false, in the forms that strconv.ParseBool accepts.
-func (e *Env) Bool(s Setting) bool { return parse(e, s, "true or false", strconv.ParseBool) }
+func (e *Env) Bool(s Setting) bool { return e.parse(s, "true or false", strconv.ParseBool) }
 
 // Int parses a decimal number.
-func (e *Env) Int(s Setting) int { return parse(e, s, "a whole number", strconv.Atoi) }
+func (e *Env) Int(s Setting) int { return e.parse(s, "a whole number", strconv.Atoi) }
 
 // NonzeroInt parses a decimal number other than 0.
-func (e *Env) NonzeroInt(s Setting) int { return parseNonzero(e, s, "a whole number", strconv.Atoi) }
+func (e *Env) NonzeroInt(s Setting) int { return e.parseNonzero(s, "a whole number", strconv.Atoi) }
 
 // Duration parses a duration other than 0.
 func (e *Env) Duration(s Setting) time.Duration {
-	return parseNonzero(e, s, "a duration with a unit, such as 500ms, 15s or 1m", time.ParseDuration)
+	return e.parseNonzero(s, "a duration with a unit, such as 500ms, 15s or 1m", time.ParseDuration)
 }
 
 // Bytes parses a size other than 0, such as 1048576, 512Mi or 1GiB.
 func (e *Env) Bytes(s Setting) int {
-	return parseNonzero(e, s, "a size with KiB, MiB or GiB, or at least 65536 bytes", parseBytes)
+	return e.parseNonzero(s, "a size with KiB, MiB or GiB, or at least 65536 bytes", parseBytes)
 }
 
 // minPlainBytes is the smallest size that needs no unit. Whoever writes 512 means MiB, and a limit

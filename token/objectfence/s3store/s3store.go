@@ -244,8 +244,8 @@ func (s *Store) wrapError(name objectfence.Name, err error) error {
 
 // errorCode returns the server's error code, or "" if err has none.
 func errorCode(err error) string {
-	var apiErr smithy.APIError
-	if !errors.As(err, &apiErr) {
+	apiErr, ok := errors.AsType[smithy.APIError](err)
+	if !ok {
 		return ""
 	}
 	return apiErr.ErrorCode()
@@ -254,8 +254,8 @@ func errorCode(err error) string {
 // httpStatus returns the status of the response that caused err, or 0 if there was
 // none.
 func httpStatus(err error) int {
-	var responseErr *smithyhttp.ResponseError
-	if !errors.As(err, &responseErr) {
+	responseErr, ok := errors.AsType[*smithyhttp.ResponseError](err)
+	if !ok {
 		return 0
 	}
 	return responseErr.HTTPStatusCode()

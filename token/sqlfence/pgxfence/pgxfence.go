@@ -138,8 +138,7 @@ func abort(ctx context.Context, tx pgx.Tx) {
 	if errors.Is(err, pgx.ErrTxClosed) {
 		return // the connection may be back in its pool
 	}
-	var pgErr *pgconn.PgError
-	if !errors.As(err, &pgErr) || pgErr.Code != abortState {
+	if pgErr, ok := errors.AsType[*pgconn.PgError](err); !ok || pgErr.Code != abortState {
 		_ = tx.Conn().Close(ctx)
 	}
 	_ = tx.Rollback(ctx)

@@ -31,8 +31,7 @@ func TestPacer(t *testing.T) {
 
 		// a and c never settle. They delay b only once.
 		require.False(t, b.Step(settled, ready, heavy))
-		time.Sleep(MaxPacingDelay)
-		synctest.Wait()
+		synctest.Sleep(MaxPacingDelay)
 		require.EqualValues(t, 1, woken.Load())
 		for range 3 {
 			require.True(t, b.Step(settled, ready, heavy))

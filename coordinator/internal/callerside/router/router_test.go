@@ -114,8 +114,7 @@ func (f *fixture) is(err, want error) {
 }
 
 func sleep(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }
 
 func (f *fixture) kill(ids ...sm.NodeID) {

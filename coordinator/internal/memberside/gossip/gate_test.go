@@ -171,8 +171,7 @@ func (cl *cluster) startAdvertising(id catalog.NodeID, dir, at, advertised strin
 
 // settle waits long enough for exchanges and retries, but not for a periodic exchange.
 func settle() {
-	time.Sleep(time.Second)
-	synctest.Wait()
+	synctest.Sleep(time.Second)
 }
 
 func (cl *cluster) copyDir(id catalog.NodeID) string {

@@ -26,8 +26,7 @@ func TestPolicyFile_KeepsLastValidContents(t *testing.T) {
 		f := newPolicyFile(name, time.Second, slog.New(slog.DiscardHandler))
 		go f.Run(t.Context(), func() {})
 		reload := func() policyFileState {
-			time.Sleep(PolicyReloadInterval)
-			synctest.Wait()
+			synctest.Sleep(PolicyReloadInterval)
 			return f.State()
 		}
 		swap := func(text string) policyFileState {

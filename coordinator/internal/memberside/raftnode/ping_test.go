@@ -202,11 +202,9 @@ func TestPinger_OnlyLeaderPingsOften(t *testing.T) {
 		const nodes, intervals = 3, 10 * idlePingIntervals
 		var pings atomic.Int64
 		startAtDistance(t, nodes, 0, withGroups(4), countPings(&pings))
-		time.Sleep(defaultElection)
-		synctest.Wait()
+		synctest.Sleep(defaultElection)
 		pings.Store(0)
-		time.Sleep(intervals * protocol.PingInterval(defaultElection))
-		synctest.Wait()
+		synctest.Sleep(intervals * protocol.PingInterval(defaultElection))
 		const peers = nodes - 1
 		ofFollowers := int(pings.Load()) - peers*intervals
 		require.Positive(t, ofFollowers)

@@ -129,8 +129,7 @@ func TestPolicy_ChangesOnline(t *testing.T) {
 		setUnnoticed := func(tenants string) {
 			policies.Write(t, tenants)
 			sinceReload := time.Since(opened) % host.PolicyReloadInterval
-			time.Sleep(host.PolicyReloadInterval - sinceReload)
-			synctest.Wait()
+			synctest.Sleep(host.PolicyReloadInterval - sinceReload)
 		}
 		setUnnoticed("")
 		held = client.Acquire(t, "old/held")
