@@ -18,7 +18,9 @@ type Period struct{ From, To time.Time }
 // also while a paused process still runs it. So its effects must be safe to repeat.
 //
 // save writes the results, in the transaction that finishes the period. It can run more than once
-// too, and must have no effect outside that transaction. It may be nil.
+// too, and must have no effect outside that transaction. It may be nil. It must not commit, and on
+// MySQL must not run DDL such as TRUNCATE, which commits. The period would then count as finished
+// even if save failed afterwards.
 //
 // Nothing is saved once ctx has ended, even if Work returns no error, because the results may then
 // be incomplete.
@@ -35,7 +37,8 @@ type Job struct {
 	Schedule Schedule
 
 	// Start is the beginning of the first period. It must be a fixed time in whole seconds, and
-	// never derived from time.Now. Schedule gets its arguments in the zone of Start.
+	// never derived from time.Now. Schedule gets its arguments in the zone of Start. Once the row
+	// exists, an earlier Start adds no periods.
 	//
 	// Run creates the job's row only until the first period has ended. After that, a missing row
 	// stops the job, because it may have been renamed and would repeat all its periods. The logged
@@ -46,7 +49,7 @@ type Job struct {
 	// whenever there is none. That suits a program that is installed on many fresh databases.
 	// Schedule gets its arguments in UTC.
 	//
-	// A new name then starts a new job, unless you rename the row while no process runs either.
+	// A new name then starts a new job, unless you stop the job everywhere and rename its row.
 	StartWhenCreated bool
 
 	// FinishOnStop lets a period that has begun finish and be saved when Run is stopped. By

@@ -19,29 +19,42 @@ const maxClockLead = time.Minute
 
 var errClockAhead = errors.New("this process's clock is over a minute ahead of the members' clocks: correct the wrong ones")
 
-// runPeriod creates the job's row if necessary, and runs the next period if that has ended. ctx ends
-// when Run is stopped or the lease is lost.
-func (w *worker[Tx]) runPeriod(ctx context.Context, lease *coordinator.Lease) error {
-	granted := time.Now()
-	isClockAhead := lease.Token() < token.At(granted.Add(-maxClockLead))
+// isClockAhead reports whether this process's clock is wrong, given a lease that was just granted.
+func isClockAhead(lease *coordinator.Lease) bool {
+	return lease.Token() < token.At(time.Now().Add(-maxClockLead))
+}
 
+// createRow creates the job's row, unless it has one.
+func (w *worker[Tx]) createRow(ctx context.Context, lease *coordinator.Lease) error {
+	if w.job.StartWhenCreated && isClockAhead(lease) { // the job would omit all periods until that time
+		return errClockAhead
+	}
 	var at position
 	err := w.transact(ctx, lease, func(ctx context.Context, tx Tx) (err error) {
 		at, err = w.read(ctx, w.driver.Adapt(tx))
 		if err != nil || !at.isNew {
 			return err
 		}
-		if w.job.StartWhenCreated && isClockAhead { // the job would omit all periods until that time
-			return errClockAhead
-		}
 		return w.table.insert(ctx, w.driver.Adapt(tx), at.row)
+	})
+	if err == nil && at.isNew {
+		w.state.seen = &at.row
+		w.log(slog.LevelInfo, "created the row of a new periodic job", "start", at.row.started)
+	}
+	return err
+}
+
+// runPeriod runs the next period of a job that has had a row, if that period has ended. ctx ends
+// when Run is stopped or the lease is lost.
+func (w *worker[Tx]) runPeriod(ctx context.Context, lease *coordinator.Lease) error {
+	isAhead := isClockAhead(lease)
+	var at position
+	err := w.transact(ctx, lease, func(ctx context.Context, tx Tx) (err error) {
+		at, err = w.read(ctx, w.driver.Adapt(tx))
+		return err
 	})
 	if err != nil {
 		return err
-	}
-	if at.isNew {
-		w.state.hadRow = true
-		w.log(slog.LevelInfo, "created the row of a new periodic job", "start", at.row.started)
 	}
 
 	hasEndedHere := !time.Now().Before(at.next.To)
@@ -51,7 +64,7 @@ func (w *worker[Tx]) runPeriod(ctx context.Context, lease *coordinator.Lease) er
 		return ctx.Err()
 	case !hasEndedHere:
 		return nil
-	case !hasEndedInCluster && isClockAhead:
+	case !hasEndedInCluster && isAhead:
 		return errClockAhead
 	case !hasEndedInCluster:
 		return errNotNow

@@ -15,6 +15,14 @@ func (j Job) startAt(now time.Time) time.Time {
 	return j.Start
 }
 
+// startOf returns the start of a job that has the row r.
+func (j Job) startOf(r row) (time.Time, error) {
+	if j.StartWhenCreated {
+		return parseColumn("started", r.started)
+	}
+	return j.Start, nil
+}
+
 // firstRow returns the row with which a job that has none may begin at now. It reports false if it
 // is too late for that.
 func (j Job) firstRow(now time.Time) (row, bool) {
@@ -31,12 +39,9 @@ func (j Job) nextPeriod(r row, now time.Time) (Period, error) {
 	if err != nil {
 		return Period{}, err
 	}
-	start := j.Start
-	if j.StartWhenCreated {
-		start, err = parseColumn("started", r.started)
-		if err != nil {
-			return Period{}, err
-		}
+	start, err := j.startOf(r)
+	if err != nil {
+		return Period{}, err
 	}
 
 	if finished.Before(start) {

@@ -37,8 +37,9 @@ type Runner[Tx any] struct {
 	c         *coordinator.Coordinator
 	guard     *sqlfence.Guard[Tx]
 	txTimeout time.Duration
-	runs      chan struct{} // has an element for each period that is being worked on
-	polls     chan struct{} // has an element while a job without such a turn reads its row
+	// A job takes a turn by sending on one of these, and ends it by receiving.
+	runs  chan struct{} // the turns to work on a period
+	polls chan struct{} // the one turn to read or create a row
 
 	mu   sync.Mutex
 	jobs map[string]*jobState // by name
@@ -47,7 +48,7 @@ type Runner[Tx any] struct {
 // A jobState is what a Runner keeps of a job between its calls of Run.
 type jobState struct {
 	isRunning bool // guarded by Runner.mu
-	hadRow    bool // belongs to the call of Run that has set isRunning
+	seen      *row // the row's last value; belongs to the call of Run that has set isRunning
 }
 
 // New returns a Runner for a database that has the tables of [Migrate]. It does no I/O. It returns

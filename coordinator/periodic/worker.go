@@ -102,11 +102,16 @@ func (w *worker[Tx]) step(ctx context.Context) (idleUntil time.Time, err error) 
 		return at.next.To, err
 	}
 
+	turns, action := w.runs, w.runPeriod
+	if at.isNew { // behind other jobs' work, the time for creating the row could pass
+		turns, action = w.polls, w.createRow
+	}
+
 	// The turn comes before the key, which another process may be free to use. The wait is limited,
 	// so that the next poll keeps the gauge current.
 	select {
-	case w.runs <- struct{}{}:
-		defer func() { <-w.runs }()
+	case turns <- struct{}{}:
+		defer func() { <-turns }()
 	case <-time.After(maxPollInterval):
 		return time.Time{}, errNotNow
 	case <-ctx.Done():
@@ -118,7 +123,7 @@ func (w *worker[Tx]) step(ctx context.Context) (idleUntil time.Time, err error) 
 		return at.next.To, err
 	}
 
-	ran, err := w.c.TryDo(ctx, w.job.Name, w.runPeriod, w.opts...)
+	ran, err := w.c.TryDo(ctx, w.job.Name, action, w.opts...)
 	switch {
 	case !ran && err == nil:
 		return time.Time{}, errNotNow
@@ -172,14 +177,21 @@ func (w *worker[Tx]) read(ctx context.Context, c sqlfence.Conn) (position, error
 
 // positionOf returns the position of a job that has the given row, or none.
 func (w *worker[Tx]) positionOf(stored *row, now time.Time) (at position, err error) {
-	if stored != nil {
-		w.state.hadRow = true
+	switch {
+	case stored != nil:
+		w.state.seen = stored
 		at.row = *stored
-	} else {
+	case w.state.seen != nil:
+		start, err := w.job.startOf(*w.state.seen)
+		if err != nil {
+			start = w.job.startAt(now)
+		}
+		return position{}, w.table.missingRowError(start, now)
+	default:
 		at.row, at.isNew = w.job.firstRow(now)
-	}
-	if stored == nil && (w.state.hadRow || !at.isNew) {
-		return position{}, w.table.missingRowError(w.job.startAt(now), now)
+		if !at.isNew {
+			return position{}, w.table.missingRowError(w.job.Start, now)
+		}
 	}
 	at.next, err = w.job.nextPeriod(at.row, now)
 	return at, err

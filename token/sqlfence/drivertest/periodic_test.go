@@ -584,7 +584,33 @@ func TestPeriodic_SeenRowIsNeverCreatedAgain(t *testing.T) {
 		b.run(creator, steps{})
 		b.requireBills(3*minute, "")
 		require.Equal(b, 1, strings.Count(b.logs.String(), "created the row"))
-		require.Contains(b, b.logs.String(), "the job has no row")
+		_, catchUp, _ := b.suggested()
+		b.exec(catchUp)
+		b.requireBills(9*minute+30*second, "0-1 1-2 2-3 3-4 4-5 5-6 6-7 7-8 8-9")
+	})
+}
+
+// The other job takes the only turn until after the new job's first period has ended.
+func TestPeriodic_BusyRunnerCreatesRow(t *testing.T) {
+	runBillingTest(t, func(b *billingTest) {
+		p := b.newProcess(b.db)
+		guard, err := sqlfence.New(b.db, sqlfence.SQLite, sqlfence.Config{})
+		require.NoError(b, err)
+		p.runner, err = periodic.New(p.Coordinator(), guard, periodic.Config{MaxRuns: 1})
+		require.NoError(b, err)
+		b.job.Name = "slow"
+		b.run(p, steps{work: func(ctx context.Context, _ *jobProcess) error {
+			<-ctx.Done()
+			return ctx.Err()
+		}})
+		b.sleepUntil(minute + 10*second)
+
+		b.job.Name = "new"
+		b.job.Start = b.start.Add(minute)
+		b.run(p, steps{})
+		b.sleepUntil(3 * minute)
+		require.Equal(b, 2, strings.Count(b.logs.String(), "created the row"))
+		require.NotContains(b, b.logs.String(), "ERROR")
 	})
 }
 
