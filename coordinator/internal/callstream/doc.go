@@ -31,7 +31,12 @@
 // # Memory
 //
 // A process has one budget for the calls that it makes, and one for the calls that it has accepted
-// and their answers. A call that does not fit is refused. Large messages cannot use the last
-// quarter of a budget, and small messages overtake them on a stream. So they cannot stall the small
-// ones.
+// and their answers. A call that does not fit is refused. Large requests cannot use the last quarter
+// of a budget, and small messages overtake large ones on a stream. So large calls cannot stall the
+// small ones.
+//
+// The size of an answer is known only once its call has run. If it does not fit then, the outcome
+// is unknown. So answers can use the last quarter, or the requests that wait for one key would cost
+// all other keys their answers. A stream that has a backlog of large answers cannot use it, or one
+// slow caller would do the same.
 package callstream

@@ -273,17 +273,22 @@ func TestServe_MemoryOfRequestsIsBounded(t *testing.T) {
 func TestServe_MemoryOfAnswersIsBounded(t *testing.T) {
 	runPair(t, func(p *pair) {
 		p.requireServed()
-		defer p.fillBudget(2)()
+		defer p.fillBudget(0)()
 		p.network.BlackHole(ownerAddress, callerAddress)
 		p.start(p.Context(), 1, Request{Method: "large"}) // its answer blocks the writer
 		var waits []func() map[Status]int
-		for range 3 {
+		for range maxBacklog + 1 {
 			waits = append(waits, p.start(p.Context(), 1, Request{Method: "large"}))
 		}
+		other, err := p.owner.Call(p.Context(), target, Request{Method: "large"})
+		require.NoError(p, err)
+		require.Equal(p, StatusOK, other.Status, "another caller has lost its answer")
+
 		p.network.HealAll()
-		for i, want := range []Status{StatusOK, StatusOK, StatusUnknown} {
-			require.Equal(p, map[Status]int{want: 1}, waits[i]())
+		for _, wait := range waits[:maxBacklog] {
+			require.Equal(p, map[Status]int{StatusOK: 1}, wait())
 		}
+		require.Equal(p, map[Status]int{StatusUnknown: 1}, waits[maxBacklog]())
 	})
 }
 

@@ -151,7 +151,10 @@ func (h *Hub) serveStream(s *service, stream *netstream.Stream) {
 	})
 	defer stopWatching()
 
-	respond := func(a *reply) { c.put(a) }
+	respond := func(a *reply) {
+		a.fit(c)
+		c.put(a)
+	}
 	_ = c.run(func(frame []byte) error {
 		var refusals []outgoing
 		err := decodeFrame(frame, func(r *Request) {
@@ -188,7 +191,6 @@ func (h *Hub) start(s *service, r *Request, respond func(*reply)) error {
 		a := &reply{budget: &h.accepted, reserved: size}
 		a.Answer = Answer{Status: StatusUnknown, Text: "the handler has called runtime.Goexit"}
 		defer func() {
-			a.fit()
 			a.ID = r.ID
 			respond(a)
 		}()
@@ -214,20 +216,31 @@ type reply struct {
 	reserved int     // the size that was passed to budget.take
 }
 
-// fit reserves memory for a large answer. A small one needs no more than its request has. If the
-// answer cannot be sent, fit replaces it.
-func (a *reply) fit() {
+// fit reserves memory for a large answer that goes to c, which is nil for a local call. A small
+// answer needs no more than its request has. If the answer cannot be sent, fit replaces it.
+func (a *reply) fit(c *conn) {
 	size := a.size()
-	switch {
-	case size > maxMessageBytes || len(a.Matches) > maxMatches:
-		a.Answer = Answer{Status: StatusUnknown, Text: "the call has run, but its answer is too large to be sent"}
-	case size <= max(smallBytes, a.reserved):
-	case a.budget.take(size):
-		a.budget.release(a.reserved)
-		a.reserved = size
-	default:
-		a.Answer = Answer{Status: StatusUnknown, Text: "the call has run, but the owner has no memory left for its answer"}
+	if size > maxMessageBytes || len(a.Matches) > maxMatches {
+		a.lose("its answer is too large to be sent")
+		return
 	}
+	if size <= max(smallBytes, a.reserved) {
+		return
+	}
+	limit := int64(BudgetBytes)
+	if c != nil && c.isBehind() {
+		limit = largeBudgetBytes
+	}
+	if !a.budget.takeUpTo(limit, size) {
+		a.lose("the owner has no memory left for its answer")
+		return
+	}
+	a.budget.release(a.reserved)
+	a.reserved = size
+}
+
+func (a *reply) lose(reason string) {
+	a.Answer = Answer{ID: a.ID, Status: StatusUnknown, Text: "the call has run, but " + reason}
 }
 
 func (a *reply) encode(frame *bytes.Buffer) {

@@ -40,7 +40,7 @@ func TestReply_FitsIntoFrame(t *testing.T) {
 	} {
 		a := &reply{budget: new(budget)}
 		a.Answer = Answer{ID: math.MaxUint64, Status: StatusUnchanged, Text: test.text, Matches: test.matches}
-		a.fit()
+		a.fit(nil)
 		var frame bytes.Buffer
 		a.encode(&frame)
 		require.LessOrEqual(t, frame.Len(), maxFrameBytes)
