@@ -29,6 +29,8 @@ const (
 // errStillRunning reports that the Locker's own run of a name excludes a tick.
 var errStillRunning = fmt.Errorf("still running: %w", coordinator.ErrLocked)
 
+var errPaused = fmt.Errorf("gocronlock: this process was paused, so another may have run the tick: %w", context.DeadlineExceeded)
+
 // A Locker is a [gocron.Locker] that runs each tick of a job on one scheduler. A tick is skipped
 // if the previous run has not finished. A Locker is safe for concurrent use, but each scheduler
 // needs its own.
@@ -44,6 +46,7 @@ type Locker struct {
 	opts    []coordinator.AcquireOption
 	timeout time.Duration
 	minGap  time.Duration // between two ticks of one name
+	pauses  *pauseWatch
 
 	mu     sync.Mutex
 	runs   map[string]*run // by job name, from the start of Lock
@@ -61,8 +64,9 @@ var _ gocron.Locker = (*Locker)(nil)
 // with different intervals can have their own Lockers; see [gocron.WithDistributedJobLocker].
 //
 // A tick runs at most once if all schedulers reach it within a quarter of that hold: 125 ms for
-// an interval of one second, or 7.5 s for one minute. This budget covers clock skew, process
-// pauses and waiting in gocron's queues.
+// an interval of one second, or 7.5 s for one minute. This budget covers clock skew and waiting in
+// gocron's queues. A process that resumes from a pause skips a tick that another may have run. To
+// notice pauses, the Locker has a goroutine until c is closed.
 //
 // The options apply to every run. For example, [coordinator.WithTTL] determines how long ticks
 // are skipped after a process crashes during a run. WithMinHold is overridden. WithShared,
@@ -93,6 +97,7 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 		timeout: hold * 3 / 4,
 		// Another scheduler's hold can begin a quarter later than this one's tick.
 		minGap: hold * 5 / 4,
+		pauses: watchPauses(hold/4, c.Done()),
 		runs:   map[string]*run{},
 		recent: map[string]int{},
 	}, nil
@@ -101,9 +106,10 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 // Lock locks the named job for one run. gocron calls it at each tick, and skips the tick if it
 // fails. It returns [coordinator.ErrLocked] if the job is running or has already run for this tick.
 //
-// During an outage, Lock retries for three quarters of the hold described in [NewLocker]. It
-// otherwise fails like [coordinator.Coordinator.TryAcquire]. gocron does not log these errors,
-// so Lock logs all but ErrLocked and a cancellation to the Coordinator's Logger.
+// During an outage, Lock retries for three quarters of the hold described in [NewLocker]. A pause
+// of the process just before the call counts toward that time. Lock otherwise fails like
+// [coordinator.Coordinator.TryAcquire]. gocron does not log these errors, so Lock logs all but
+// ErrLocked and a cancellation to the Coordinator's Logger.
 //
 // Lock also logs ErrLocked in two cases:
 //   - It logs an error if it was given the same name less than 1.25 holds earlier. Then two jobs
@@ -114,8 +120,14 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
 	name = strings.Clone(name)
 	key := l.prefix + name
+	now := time.Now()
+	deadline := l.pauses.earliestTick(now).Add(l.timeout)
+	if !now.Before(deadline) {
+		l.c.Logger().Warn("gocronlock: skipping a tick", "key", key, "cause", errPaused)
+		return nil, errPaused
+	}
 	tooSoon := l.noteCall(name)
-	lock, err := l.lock(ctx, name)
+	lock, err := l.lock(ctx, name, deadline)
 	switch {
 	case tooSoon && errors.Is(err, coordinator.ErrLocked):
 		l.c.Logger().Error("gocronlock: skipping a run that closely follows another of its name; "+
@@ -149,10 +161,9 @@ func (l *Locker) noteCall(name string) (tooSoon bool) {
 	return l.recent[name] > 1
 }
 
-// lock begins a run of the named job, and acquires its key.
-func (l *Locker) lock(ctx context.Context, name string) (gocron.Lock, error) {
+// lock begins a run of the named job, and acquires its key before deadline.
+func (l *Locker) lock(ctx context.Context, name string, deadline time.Time) (gocron.Lock, error) {
 	r := &run{locker: l, name: name}
-	deadline := time.Now().Add(l.timeout)
 	if err := l.begin(r); err != nil {
 		return nil, err
 	}

@@ -107,8 +107,8 @@ func runScheduler(cfg schedulerConfig) {
 	check(errors.Join(err, s.Shutdown(), c.Shutdown(ctx)))
 }
 
-// startScheduler starts a child process, and returns a function that shuts it down.
-func startScheduler(t *testing.T, cfg schedulerConfig, reports chan<- report) (stop func()) {
+// startScheduler starts a child process, and returns it with a function that shuts it down.
+func startScheduler(t *testing.T, cfg schedulerConfig, reports chan<- report) (_ *os.Process, stop func()) {
 	env, err := json.Marshal(cfg)
 	require.NoError(t, err)
 	cmd := exec.CommandContext(t.Context(), os.Args[0])
@@ -133,7 +133,7 @@ func startScheduler(t *testing.T, cfg schedulerConfig, reports chan<- report) (s
 		exited <- cmd.Wait()
 	}()
 	t.Cleanup(func() { <-exited })
-	return func() {
+	return cmd.Process, func() {
 		require.NoError(t, stdin.Close())
 		require.NoError(t, <-exited)
 	}
@@ -151,7 +151,8 @@ func TestLocker_SkewedProcessesRunEachTickOnce(t *testing.T) {
 	dir := t.TempDir()
 	start := func(id int) (stop func()) {
 		skew := -50 * time.Millisecond * time.Duration(id-1)
-		return startScheduler(t, schedulerConfig{id, filepath.Join(dir, fmt.Sprint(id)), addrs, skew}, reports)
+		_, stop = startScheduler(t, schedulerConfig{id, filepath.Join(dir, fmt.Sprint(id)), addrs, skew}, reports)
+		return stop
 	}
 	stopFirst := start(1)
 	start(2)
