@@ -226,8 +226,8 @@ func contentionTargets() []target {
 	return list
 }
 
-// routedTargets returns the targets of empty routed calls, against a lock for each call, and against
-// a build that forwards them over HTTP.
+// routedTargets returns the targets of empty routed calls, against a lock for each call, and
+// against a build that forwards them over HTTP.
 func routedTargets() []target {
 	overHTTP := map[int]float64{1: 1.3, 16: 2, 256: 3} // by the number of workers
 	var list []target

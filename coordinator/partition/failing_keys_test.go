@@ -81,8 +81,9 @@ func TestServe_FailingKeysDelayOthersLittle(t *testing.T) {
 					f.repeat(failing, always(fmt.Sprint("bad/", i%tt.keys)), failAtOnce)
 				}
 				share, loadsPerSecond := f.measure(f.repeat(remote, always("good"), succeedSlowly))
-				// After each load, the bad keys are held for 500 ms, and the next load follows within
-				// 50 ms of their failure. The good key's caller resumes within 40 ms of a load.
+				// After each load, the bad keys are held for 500 ms, and the next load follows
+				// within 50 ms of their failure. The good key's caller resumes within 40 ms of a
+				// load.
 				require.Greater(f, share, 0.8)
 				require.Less(f, loadsPerSecond, 2.1)
 			})

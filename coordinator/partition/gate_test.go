@@ -53,8 +53,8 @@ func TestDo_ForwardsDoNotGrowWithWaiters(t *testing.T) {
 		loadErr     error
 		crashes     bool
 		refusalTime time.Duration
-		slowEvery   int64         // one refusal in this many takes 200 ms more
-		varies      bool          // once the gate has seen slow refusals, every third takes no time
+		slowEvery   int64 // one refusal in this many takes 200 ms more
+		varies      bool  // once the gate has seen slow refusals, every third takes no time
 	}{
 		"loading":         {},
 		"loading far off": {refusalTime: 80 * time.Millisecond},
@@ -101,8 +101,8 @@ func TestDo_ForwardsDoNotGrowWithWaiters(t *testing.T) {
 				cancel()
 				calls.Wait()
 				require.Positive(f, perSecond)
-				// The gate sends at most 20 probes a second, and one more after each that is overdue.
-				// At most one in ten is. If it opened, all waiters would be forwarded.
+				// The gate sends at most 20 probes a second, and one more after each that is
+				// overdue. At most one in ten is. If it opened, all waiters would be forwarded.
 				require.Less(f, perSecond, 30.0)
 			})
 		})
@@ -157,8 +157,8 @@ func TestDo_ForwardsDoNotGrowWithPartitions(t *testing.T) {
 		f.loadUntil(loaded, nil)
 		o, slowestProbe := f.startOutage()
 
-		// Two probes of a gate are over half of slowestProbe apart, so each gate sends at most 13 in
-		// the period. At the full rate, it would send at least 50.
+		// Two probes of a gate are over half of slowestProbe apart, so each gate sends at most 13
+		// in the period. At the full rate, it would send at least 50.
 		o.forwards.Store(0)
 		time.Sleep(period)
 		perGate := 1 + int64(period/(slowestProbe/2))
@@ -175,9 +175,9 @@ func TestDo_ForwardsDoNotGrowWithPartitions(t *testing.T) {
 
 // The loads end in waves, as behind a semaphore, so most probes of the first round come too early.
 //
-// A round of probes follows the last one after probeInterval, if that has had an acceptance. Without
-// an acceptance, nothing bounds the wait but slowestProbe. So the test ends one wave of loads
-// before each round.
+// A round of probes follows the last one after probeInterval, if that has had an acceptance.
+// Without an acceptance, nothing bounds the wait but slowestProbe. So the test ends one wave of
+// loads before each round.
 func TestDo_LargeSetResumesAfterEachLoad(t *testing.T) {
 	const waves = 4
 	run(t, 1, 512, func(f *fixture) {
@@ -267,8 +267,8 @@ func TestDo_WaitersTimeOutWhileOthersArrive(t *testing.T) {
 			}
 		}
 		traffic(3 * time.Second)
-		// A probe follows the last one after at least 1 ms and an eighth of the time so far. That makes
-		// 34 until the interval has reached 50 ms, and 52 in the rest of the time.
+		// A probe follows the last one after at least 1 ms and an eighth of the time so far. That
+		// makes 34 until the interval has reached 50 ms, and 52 in the rest of the time.
 		require.Less(f, forwards.Load(), int64(100))
 		isLoaded.Store(true)
 		traffic(time.Second)

@@ -15,8 +15,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/partition"
 )
 
-// A partition's key is free between two terms. The last lookup before the router is cut off from the
-// cluster falls into that time.
+// A partition's key is free between two terms. The last lookup before the router is cut off from
+// the cluster falls into that time.
 func TestDo_KeepsOwnerAcrossReload(t *testing.T) {
 	const delay = 500 * time.Millisecond // of the owner's next acquire
 	runServing(t, func(f *fixture, p *process, _ *state) {

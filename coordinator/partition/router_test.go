@@ -111,9 +111,9 @@ func TestDo_WaitingCallsShareLookups(t *testing.T) {
 			}
 			return f.messages(node, 5*time.Second)
 		}
-		// After the first 7 rounds of lookups, each waits for at least 50 ms. A round sends one read
-		// for each of a few calls, or else a list, which takes fewer. Up to 30 further messages
-		// connect the client, watch the roster and keep the stream alive.
+		// After the first 7 rounds of lookups, each waits for at least 50 ms. A round sends one
+		// read for each of a few calls, or else a list, which takes fewer. Up to 30 further
+		// messages connect the client, watch the roster and keep the stream alive.
 		const few = 10
 		const limit = uint64((7+5*time.Second/(50*time.Millisecond))*few + 30)
 		require.LessOrEqual(f, messages(few), limit)

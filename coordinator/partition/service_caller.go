@@ -40,8 +40,8 @@ var ErrNotRun = errors.New("partition: the call did not run")
 //     [Unchanged], because a write that has timed out may have committed.
 //   - Otherwise the handler has returned an Unchanged error: it has run, and changed nothing.
 //
-// A handler's error keeps its text, and matches what it has matched of [ServiceConfig.Errors] and of
-// the errors of package token. It never matches ErrNotRun, and errors.As does not find its type.
+// A handler's error keeps its text, and matches what it has matched of [ServiceConfig.Errors] and
+// of the errors of package token. It never matches ErrNotRun, and errors.As does not find its type.
 //
 // ErrNotRun comes with its reason, which errors.Is finds too:
 //   - [ErrNoOwner] and the context's error: no owner has accepted the call in time.

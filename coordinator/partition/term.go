@@ -153,7 +153,8 @@ func (r *runner) report(c *claim, t *term, lease *coordinator.Lease, err error) 
 const maxRepeatedFailure = 3 * time.Minute
 
 // slowLoad is the time of a load above which a key that keeps failing makes its partition idle.
-// That key is held back for holdTime, so the others are then served for less than a tenth of the time.
+// That key is held back for holdTime, so the others are then served for less than a tenth of the
+// time.
 const slowLoad = 10 * holdTime
 
 // A trial is how long a partition's next term must last for the metrics to count it as working.

@@ -74,8 +74,8 @@ func New[Tx any](c *coordinator.Coordinator, guard *sqlfence.Guard[Tx], cfg Conf
 // Call it in every process, on a goroutine for each job. A period has ended once both the process's
 // clock and the cluster's tokens have reached its end.
 //
-// If work or save fails or panics, or if the job's row is missing or invalid, Run logs an error, and
-// later periods wait. Each process tries again, after a delay that grows from 5 seconds to 5
+// If work or save fails or panics, or if the job's row is missing or invalid, Run logs an error,
+// and later periods wait. Each process tries again, after a delay that grows from 5 seconds to 5
 // minutes. Run notices an edit of the row within 10 minutes. Once a Runner has seen a job's row, it
 // never creates that row again.
 //
@@ -86,8 +86,8 @@ func New[Tx any](c *coordinator.Coordinator, guard *sqlfence.Guard[Tx], cfg Conf
 // work, unless [Job.FinishOnStop] is set. Run waits for it, and then returns the context's error or
 // [coordinator.ErrClosed].
 //
-// The only other error is [coordinator.ErrInvalid], for an invalid argument, or for a name that this
-// Runner is already running.
+// The only other error is [coordinator.ErrInvalid], for an invalid argument, or for a name that
+// this Runner is already running.
 func (r *Runner[Tx]) Run(ctx context.Context, job Job, work Work[Tx], opts ...coordinator.AcquireOption) error {
 	if ctx == nil || work == nil {
 		return invalidf("context or function is nil")

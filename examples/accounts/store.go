@@ -150,8 +150,8 @@ type receipt struct {
 //
 //  1. "earlier" looks for a receipt of c.
 //  2. If there is none, "fenced" locks the account's row, checks that it still has the fence f and
-//     the balance before, and sets the new one. A refusal keeps the balance, but needs the same lock
-//     and checks.
+//     the balance before, and sets the new one. A refusal keeps the balance, but needs the same
+//     lock and checks.
 //  3. If "fenced" has matched the row, "saved" inserts the receipt.
 //  4. The result is the receipt of step 1 or 3. If there is neither, a check has failed.
 //

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// minPause is the shortest pause that a pauseWatch notices. It limits the rate of the watch's timer.
+// minPause is the shortest pause that a pauseWatch notices. It limits the rate of the watch's
+// timer.
 const minPause = 50 * time.Millisecond
 
 // A pauseWatch notices that the process has not run, as under SIGSTOP or in a stalled virtual
@@ -22,7 +23,8 @@ type pauseWatch struct {
 	from, to time.Time // of the latest pause
 }
 
-// watchPauses returns a watch for pauses of at least the given length. It runs until done is closed.
+// watchPauses returns a watch for pauses of at least the given length. It runs until done is
+// closed.
 func watchPauses(pause time.Duration, done <-chan struct{}) *pauseWatch {
 	w := &pauseWatch{pause: max(pause, minPause), lastBeat: time.Now()}
 	go func() {

@@ -1,8 +1,8 @@
 // Package callstream carries the calls of a partition.Service between processes, on the cluster's
 // port. It never repeats a request, and it tells whether a failed one may have arrived.
 //
-// Each process has one [Hub]. A caller keeps one netstream.Stream to each service of each owner, and
-// all its calls share that stream.
+// Each process has one [Hub]. A caller keeps one netstream.Stream to each service of each owner,
+// and all its calls share that stream.
 //
 // # Wire format
 //
@@ -31,9 +31,9 @@
 // # Memory
 //
 // A process has one budget for the calls that it makes, and one for the calls that it has accepted
-// and their answers. A call that does not fit is refused. Large requests cannot use the last quarter
-// of a budget, and small messages overtake large ones on a stream. So large calls cannot stall the
-// small ones.
+// and their answers. A call that does not fit is refused. Large requests cannot use the last
+// quarter of a budget, and small messages overtake large ones on a stream. So large calls cannot
+// stall the small ones.
 //
 // The size of an answer is known only once its call has run. If it does not fit then, the outcome
 // is unknown. So answers can use the last quarter, or the requests that wait for one key would cost

@@ -42,8 +42,8 @@ func pastDays(name string, days int) periodic.Job {
 	return periodic.Job{Name: name, Schedule: schedule, Start: start}
 }
 
-// A jobRun runs a job in several goroutines, each with a Runner of its own. Each period adds its day
-// of the month to the list "days" of the table entry.
+// A jobRun runs a job in several goroutines, each with a Runner of its own. Each period adds its
+// day of the month to the list "days" of the table entry.
 type jobRun struct {
 	logs testutil.Buffer
 	stop func()
