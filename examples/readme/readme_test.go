@@ -17,10 +17,13 @@ import (
 )
 
 func TestReadme_ContainsSnippets(t *testing.T) {
-	source, err := os.ReadFile("example_test.go")
-	require.NoError(t, err)
-	unindented := strings.ReplaceAll(string(source), "\n\t", "\n")
-	for file, count := range map[string]int{"README.md": 2, "docs/concepts.md": 1} {
+	var unindented string
+	for _, file := range []string{"example_test.go", "uses_test.go"} {
+		source, err := os.ReadFile(file)
+		require.NoError(t, err)
+		unindented += strings.ReplaceAll(string(source), "\n\t", "\n")
+	}
+	for file, count := range map[string]int{"README.md": 6, "docs/concepts.md": 1} {
 		page, err := os.ReadFile("../../" + file)
 		require.NoError(t, err)
 		snippets := regexp.MustCompile("(?s)```go(\n.*?)```").FindAllStringSubmatch(string(page), -1)

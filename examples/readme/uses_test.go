@@ -1,0 +1,60 @@
+package main
+
+import (
+	"context"
+	"database/sql"
+	"log"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/election"
+	"github.com/palisade-go/palisade/coordinator/partition"
+	"github.com/palisade-go/palisade/coordinator/periodic"
+	"github.com/palisade-go/palisade/token/sqlfence"
+)
+
+// This file has the snippets of the README's section on uses. It only compiles them, because each
+// package tests its own calls.
+
+var _ = []any{readmeElect, readmePartitions, readmeRoute, readmeJob}
+
+func readmeElect(ctx context.Context, c *coordinator.Coordinator, hostname string, schedule func(context.Context, *coordinator.Lease) error) error {
+	return election.New(c, "scheduler").Run(ctx, hostname, func(ctx context.Context, lease *coordinator.Lease) error {
+		return schedule(ctx, lease) // until ctx is canceled
+	})
+}
+
+func readmePartitions(ctx context.Context, c *coordinator.Coordinator, hostname string, consume func(context.Context, int, *coordinator.Lease) error) error {
+	return partition.New(c, "orders", 64).Run(ctx, hostname, func(ctx context.Context, p int, lease *coordinator.Lease) error {
+		return consume(ctx, p, lease) // until ctx is canceled
+	})
+}
+
+type Ledger struct {
+	Deposit func(ctx context.Context, account string, cents int64) (int64, error)
+}
+
+func readmeRoute(ctx context.Context, c *coordinator.Coordinator, load func(context.Context, int, *coordinator.Lease) (*Ledger, error)) (int64, error) {
+	accounts := partition.NewService[*Ledger](partition.New(c, "accounts", 64), partition.ServiceConfig{})
+	deposit := accounts.Handle("deposit", func(ctx context.Context, l *Ledger, account string, cents int64) (int64, error) {
+		return l.Deposit(ctx, account, cents)
+	})
+	go func() { log.Print(accounts.Run(ctx, load)) }() // load reads the Ledger of one partition
+
+	balance, err := deposit(ctx, "alice", 100) // from any goroutine of any process
+	return balance, err
+}
+
+func readmeJob(ctx context.Context, c *coordinator.Coordinator, db *sql.DB, guard *sqlfence.Guard[*sql.Tx], sumUsage func(context.Context, time.Time, time.Time) (int64, error)) error {
+	check(periodic.Migrate(ctx, db, sqlfence.PostgreSQL))
+	runner, err := periodic.New(c, guard, periodic.Config{})
+	check(err)
+	job := periodic.Job{Name: "billing", Schedule: periodic.Monthly(time.UTC, 0, 0), StartWhenCreated: true}
+	return runner.Run(ctx, job, func(ctx context.Context, p periodic.Period) (func(context.Context, *sql.Tx) error, error) {
+		cents, err := sumUsage(ctx, p.From, p.To)
+		return func(ctx context.Context, tx *sql.Tx) error { // commits once
+			_, err := tx.ExecContext(ctx, `INSERT INTO invoice (month, cents) VALUES ($1, $2)`, p.From, cents)
+			return err
+		}, err
+	})
+}
