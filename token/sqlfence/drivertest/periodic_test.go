@@ -500,12 +500,17 @@ func TestPeriodic_ClockIsSlightlyAheadOfTokens(t *testing.T) {
 }
 
 // The process takes the key before the period's end, because it must create the row.
+// Both processes find the first period due. The distant one gets the key only when the other has
+// finished that period, and so reads the second.
 func TestPeriodic_TokensAloneEndNoPeriod(t *testing.T) {
+	const delay = 100 * time.Millisecond
 	runBillingTest(t, func(b *billingTest) {
 		b.useRealTokens()
 		b.cluster.Node(1).Clock().ShiftWall(time.Hour)
-		b.startProcess(steps{})
+		b.startProcess(steps{work: sleeping(delay / 2)})
+		distant := b.startProcess(steps{})
 		b.requireBills(minute-second, "")
+		b.cluster.Delay(distant.ID(), 1, delay, delay)
 		b.requireBills(minute+second, "0-1")
 	})
 }
