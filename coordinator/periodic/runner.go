@@ -75,9 +75,9 @@ func New[Tx any](c *coordinator.Coordinator, guard *sqlfence.Guard[Tx], cfg Conf
 // clock and the cluster's tokens have reached its end.
 //
 // If work or save fails or panics, or if the job's row is missing or invalid, Run logs an error,
-// and later periods wait. Each process tries again, after a delay that grows from 5 seconds to 5
-// minutes. Run notices an edit of the row within 10 minutes. Once a Runner has seen a job's row, it
-// never creates that row again.
+// and later periods wait. Each process tries again, after a delay that grows from a few seconds to
+// at most 5 minutes. Run notices an edit of the row within 10 minutes. Once a Runner has seen a
+// job's row, it never creates that row again.
 //
 // The options apply to each lease on the job's key. Work that hangs keeps the key, unless you pass
 // [coordinator.WithMaxHold].

@@ -26,14 +26,16 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-func TestGettingStarted_ContainsProgram(t *testing.T) {
-	source, err := os.ReadFile("main.go")
-	require.NoError(t, err)
-	guide, err := os.ReadFile("../../docs/getting-started.md")
-	require.NoError(t, err)
-	_, program, found := strings.Cut(string(source), "package main")
-	require.True(t, found)
-	require.Contains(t, string(guide), program)
+func TestReadme_GuidesContainPrograms(t *testing.T) {
+	for file, page := range map[string]string{"main.go": "getting-started.md", "routing/main.go": "routing.md"} {
+		source, err := os.ReadFile(file)
+		require.NoError(t, err)
+		guide, err := os.ReadFile("../../docs/" + page)
+		require.NoError(t, err)
+		_, program, found := strings.Cut(string(source), "package main")
+		require.True(t, found)
+		require.Contains(t, string(guide), program, page)
+	}
 }
 
 // openDatabase returns a database, its connection string, and the name of its default schema, which

@@ -54,6 +54,7 @@ func (l *Ledger) Deposit(ctx context.Context, account string, in Deposit) (int64
 	l.mu.Unlock()
 
 	once := token.WithIdempotencyKey(l.lease, token.IdempotencyKey(strconv.Quote(account)+in.ID))
+	once = token.WithFingerprint(once, fmt.Append(nil, "deposit ", in.Cents)) // another call cannot reuse the ID
 	receipt, err := l.guard.DoConcurrentWithReceipt(ctx, once, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 		const add = `INSERT INTO balance VALUES ($1, $2, $3)
 			ON CONFLICT (account) DO UPDATE SET cents = balance.cents + $3 RETURNING cents`
@@ -66,6 +67,9 @@ func (l *Ledger) Deposit(ctx context.Context, account string, in Deposit) (int64
 		}
 		return fmt.Append(nil, stored), nil
 	})
+	if errors.Is(err, token.ErrIdempotencyKeyReused) {
+		return 0, partition.Unchanged(err)
+	}
 	if err != nil {
 		return 0, err // the partition loads again
 	}
@@ -125,6 +129,7 @@ func main() {
 	check(err)
 	db.SetMaxOpenConns(20)
 	check(sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL))
+	// Without IdleTimeout, a paused owner's transaction would block the next. Omit it on SQLite.
 	guard, err := sqlfence.New(db, sqlfence.PostgreSQL, sqlfence.Config{IdleTimeout: 10 * time.Second})
 	check(err)
 	cfg, err := member.ConfigFromEnv()

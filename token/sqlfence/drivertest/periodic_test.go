@@ -294,9 +294,9 @@ func TestPeriodic_FailureIsRetriedWithBackoff(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runBillingTest(t, func(b *billingTest) {
 				var failures atomic.Int64
-				var mended atomic.Bool
+				var corrected atomic.Bool
 				failing := func(ctx context.Context, p *jobProcess) error {
-					if mended.Load() {
+					if corrected.Load() {
 						return nil
 					}
 					failures.Add(1)
@@ -315,7 +315,7 @@ func TestPeriodic_FailureIsRetriedWithBackoff(t *testing.T) {
 				require.Equal(b, minute, b.overdue(p))
 				require.Regexp(b, "ERROR.*key=billing.*"+test.log, b.logs.String())
 
-				mended.Store(true)
+				corrected.Store(true)
 				b.requireBills(4*minute+second, "0-1 1-2 2-3 3-4")
 				require.Zero(b, b.overdue(p))
 			})
