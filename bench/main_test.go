@@ -207,7 +207,7 @@ func TestBench_Routed(t *testing.T) {
 	out := t.TempDir()
 	names := []string{
 		"routed-1", "routed-256", "locked-16", "update-16-routed", "update-16-lock", "update-16-advisory",
-		"update-hot-column", "remote-1-column", "calls-16-tls", "calls-16-1MB", "routed-flood",
+		"update-hot-column", "remote-1-column", "calls-16-tls", "calls-16-1mb", "routed-flood",
 	}
 	require.NoError(t, bench(t.Context(), []string{
 		"-peers", "palisade", "-only", strings.Join(names, ",") + ",busy-70pct-routed", "-rounds", "1", "-busy-for", "1s",

@@ -20,8 +20,8 @@ type Call string
 // The kinds of Call. An update increments the account's row in PostgreSQL.
 const (
 	RoutedCount    Call = "count"    // the owner increments a counter in memory
-	KilobyteCount  Call = "1kB"      // RoutedCount with an argument of 1,000 bytes
-	MegabyteCount  Call = "1MB"      // RoutedCount with an argument of a million bytes
+	KilobyteCount  Call = "1kb"      // RoutedCount with an argument of 1,000 bytes
+	MegabyteCount  Call = "1mb"      // RoutedCount with an argument of a million bytes
 	RoutedUpdate   Call = "routed"   // RoutedCount around an update with Guard.DoConcurrent
 	ColumnUpdate   Call = "column"   // RoutedCount around one statement that checks a fence column
 	LockedUpdate   Call = "lock"     // an update with sqlfence.Fence, under a new lease

@@ -85,7 +85,7 @@ func callVariants() []Workload {
 			list = append(list, w.comparedWith(Own(workers).Name))
 		}
 	}
-	return append(list, callFlood("calls-flood-1MB", driver.MegabyteCount).comparedWith(RoutedFlood))
+	return append(list, callFlood("calls-flood-1mb", driver.MegabyteCount).comparedWith(RoutedFlood))
 }
 
 func withArgument(load CallLoad, call driver.Call) Workload {
