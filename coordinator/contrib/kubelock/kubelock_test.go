@@ -235,7 +235,9 @@ func TestRun_EndsWithWork(t *testing.T) {
 func TestRun_RefusesUnsupportedOptions(t *testing.T) {
 	for name, set := range map[string]func(*leaderelection.LeaderElectionConfig){
 		"Coordinated": func(config *leaderelection.LeaderElectionConfig) { config.Coordinated = true },
-		"Recovery":    func(config *leaderelection.LeaderElectionConfig) { config.Recovery = new(leaderelection.RecoveryConfig) },
+		"Recovery": func(config *leaderelection.LeaderElectionConfig) {
+			config.Recovery = new(leaderelection.RecoveryConfig)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			config := runConfig(func(context.Context) {})
