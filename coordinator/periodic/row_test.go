@@ -14,7 +14,7 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// The tests that need a database are in token/sqlfence/drivertest.
+// The tests that need a database are in the module jobtest.
 
 var january = time.Date(2030, time.January, 1, 0, 0, 0, 0, time.UTC)
 

@@ -30,7 +30,7 @@ import (
 const rootModule = "github.com/palisade-go/palisade"
 
 // unpublished lists the directories whose modules get no tag. Users do not import them.
-var unpublished = []string{"bench", "examples", "internal", "token/sqlfence/drivertest"}
+var unpublished = []string{"bench", "coordinator/periodic/jobtest", "examples", "internal", "token/sqlfence/drivertest"}
 
 func main() {
 	if err := dispatch(os.Args[1:]); err != nil {

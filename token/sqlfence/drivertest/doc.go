@@ -1,4 +1,4 @@
-// Package drivertest tests sqlfence, pgxfence and package periodic against real databases. It is a
+// Package drivertest tests sqlfence and pgxfence against real databases. It is a
 // separate module so that users of Palisade do not depend on the drivers.
 //
 // By default the tests use SQLite, in process. The integration tier adds the

@@ -187,7 +187,6 @@ type task struct {
 var roles = map[string]func() error{
 	"write": childWrites,
 	"hold":  childHolds,
-	"job":   childRunsJob,
 }
 
 type child struct {

@@ -1,4 +1,4 @@
-package drivertest
+package jobtest
 
 import (
 	"context"
@@ -12,9 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -43,7 +41,7 @@ func pastDays(name string, days int) periodic.Job {
 }
 
 // A jobRun runs a job in several goroutines, each with a Runner of its own. Each period adds its
-// day of the month to the list "days" of the table entry.
+// day of the month to the table entry.
 type jobRun struct {
 	logs testutil.Buffer
 	stop func()
@@ -56,7 +54,7 @@ func startJob[Tx any](t *testing.T, guard *sqlfence.Guard[Tx], job periodic.Job,
 	driver, _ := guard.Driver()
 	work := func(_ context.Context, p periodic.Period) (func(context.Context, Tx) error, error) {
 		return func(ctx context.Context, tx Tx) error {
-			insert := fmt.Sprintf(`INSERT INTO entry SELECT 'days', count(*), '%d' FROM entry`, p.From.Day())
+			insert := fmt.Sprintf(`INSERT INTO entry SELECT count(*), %d FROM entry`, p.From.Day())
 			_, err := driver.Adapt(tx).Exec(ctx, insert)
 			return err
 		}, nil
@@ -82,7 +80,7 @@ func (f fixture) awaitDays(t *testing.T, want ...int64) {
 	t.Helper()
 	testutil.Poll(t, "the periods", func() bool { return f.queryInt(t, `SELECT count(*) FROM entry`) >= int64(len(want)) })
 	for seq, day := range want {
-		require.Equal(t, day, f.queryInt(t, `SELECT text FROM entry WHERE seq = $1`, seq))
+		require.Equal(t, day, f.queryInt(t, fmt.Sprint(`SELECT day FROM entry WHERE seq = `, seq)))
 	}
 }
 
@@ -119,31 +117,23 @@ func catchUp[Tx any](t *testing.T, f fixture, guard *sqlfence.Guard[Tx]) {
 }
 
 func TestPeriodic_EachDatabase(t *testing.T) {
-	onEach(t, func(t *testing.T, tgt target) {
-		f := newFixture(t, tgt, sqlfence.Config{})
-		catchUp(t, f, f.guard)
-	})
+	onEach(t, func(t *testing.T, f fixture) { catchUp(t, f, f.guard) })
 }
 
 func TestPeriodic_Pgx(t *testing.T) {
-	config := inOwnSchema(t, postgresConfig(t))
-	f := newFixture(t, target{dialect: sqlfence.PostgreSQL, open: func(*testing.T) func(*testing.T) *sql.DB { return connectTo(config) }}, sqlfence.Config{})
-	poolConfig, err := pgxpool.ParseConfig("")
-	require.NoError(t, err)
-	poolConfig.ConnConfig = config
-	pool, err := pgxpool.NewWithConfig(t.Context(), poolConfig)
+	f := newFixture(t, postgres)
+	pool, err := pgxpool.New(t.Context(), f.dsn)
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
 	guard, err := pgxfence.New(pool, sqlfence.Config{})
 	require.NoError(t, err)
-	catchUp[pgx.Tx](t, f, guard)
+	catchUp(t, f, guard)
 }
 
 func TestPeriodic_MigrateNeedsItsColumns(t *testing.T) {
-	db := openSQLite("wal", 60_000)(t)(t)
-	_, err := db.Exec(`CREATE TABLE palisade_job (name TEXT)`)
-	require.NoError(t, err)
-	require.ErrorContains(t, periodic.Migrate(t.Context(), db, sqlfence.SQLite), "started")
+	f := newFixture(t, sqlite)
+	f.exec(t, `CREATE TABLE palisade_job (name TEXT)`)
+	require.ErrorContains(t, periodic.Migrate(t.Context(), f.db, f.dialect), "started")
 }
 
 // changelogStatement returns the statement that follows a comment in the changelog.
@@ -170,8 +160,7 @@ func TestPeriodic_MoveFromRecipe(t *testing.T) {
 		"never ran": {0, []int64{1, 2, 3, 4, 5}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			onEach(t, func(t *testing.T, tgt target) {
-				f := newFixture(t, tgt, sqlfence.Config{})
+			onEach(t, func(t *testing.T, f fixture) {
 				f.exec(t, createOld)
 				f.exec(t, insertOld)
 				f.exec(t, `UPDATE jobs SET finished = $1`, test.finished)
@@ -207,15 +196,13 @@ func TestPeriodic_DueTogether(t *testing.T) {
 	)
 	for _, jobs := range []int{50, 500, 5000} {
 		t.Run(fmt.Sprint(jobs), func(t *testing.T) {
-			config := inOwnSchema(t, postgresConfig(t))
-			db := connectTo(config)(t)
-			require.NoError(t, periodic.Migrate(t.Context(), db, sqlfence.PostgreSQL))
+			f := newFixture(t, postgres)
+			require.NoError(t, periodic.Migrate(t.Context(), f.db, f.dialect))
 			cluster := locktest.New(t, 3)
 			start := time.Now().Truncate(time.Second)
 			due := start.Add(settleTime + idleTime)
 			const insert = `INSERT INTO palisade_job SELECT 'job ' || n, $1, $1 FROM generate_series(1, $2::int) n`
-			_, err := db.Exec(insert, start.Format(time.RFC3339), jobs)
-			require.NoError(t, err)
+			f.exec(t, insert, start.Format(time.RFC3339), jobs)
 			schedule := func(from time.Time) time.Time {
 				if from.Before(due) {
 					return due
@@ -229,7 +216,7 @@ func TestPeriodic_DueTogether(t *testing.T) {
 			defer cancel()
 			var pools []*sql.DB
 			for _, n := range cluster.Nodes() {
-				own := pool(t, stdlib.OpenDB(*config))
+				own := f.connect(t)
 				pools = append(pools, own)
 				runner := newRunner(t, n.Coordinator(), own)
 				for i := range jobs {
@@ -249,7 +236,6 @@ func TestPeriodic_DueTogether(t *testing.T) {
 			time.Sleep(time.Until(due.Add(-100 * time.Millisecond)))
 			idleEntries := entries() - before
 
-			f := fixture{db: db}
 			testutil.Poll(t, "the jobs", func() bool { return f.queryInt(t, `SELECT count(*) FROM palisade_job WHERE finished = started`) == 0 })
 			took := time.Since(due)
 			peak := 0

@@ -1,4 +1,4 @@
-package drivertest
+package jobtest
 
 import (
 	"context"
@@ -28,10 +28,10 @@ const (
 )
 
 // childRunsJob runs a job until SIGTERM. Its work records the process's ID in the table worker.
-func childRunsJob() error {
+func childRunsJob(dsn string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	db, err := sql.Open("pgx", os.Getenv("DATABASE"))
+	db, err := sql.Open("pgx", dsn)
 	if err != nil {
 		return err
 	}
@@ -63,12 +63,11 @@ func childRunsJob() error {
 	})
 }
 
-// Each signal hits the process that is working on a period.
+// Each signal hits the process that is working on a period. The test ends all sessions of the
+// server, so no other test may be using that.
 func TestPeriodic_RealProcesses(t *testing.T) {
 	testutil.Nightly(t)
-	server := newServer(t)
-	config := server.config(t)
-	f := fixture{db: connectTo(config)(t)}
+	f := newFixture(t, postgres)
 	require.NoError(t, periodic.Migrate(t.Context(), f.db, sqlfence.PostgreSQL))
 	f.exec(t, `CREATE TABLE worker (seq serial, pid bigint); CREATE TABLE bill (seq serial, begins timestamptz, ends timestamptz)`)
 
@@ -82,7 +81,7 @@ func TestPeriodic_RealProcesses(t *testing.T) {
 		processes[i] = exec.Command(binary)
 		processes[i].Stderr = &logs
 		processes[i].Env = []string{
-			childEnv + "=job", "DATABASE=" + config.ConnString(), "PALISADE_CLUSTER=billing", "PALISADE_INSECURE=true",
+			childEnv + "=" + f.dsn, "PALISADE_CLUSTER=billing", "PALISADE_INSECURE=true",
 			"PALISADE_DIR=" + dirs[i], "PALISADE_STORAGE=persistent", "PALISADE_SEEDS=" + strings.Join(seeds, ","), "PALISADE_LISTEN=" + seeds[i],
 			"PALISADE_ELECTION_TIMEOUT=500ms", "PALISADE_MAX_TTL=" + jobTTL.String(), "PALISADE_TTL=" + jobTTL.String(),
 		}
@@ -130,9 +129,15 @@ func TestPeriodic_RealProcesses(t *testing.T) {
 		}
 
 		awaitRow("worker")
-		server.stop(t)
-		server.start(t)
-		f.db = connectTo(config)(t)
+		// The session kills its own process. PostgreSQL then ends all others, and recovers from its
+		// log.
+		other, err := f.connect(t).Conn(t.Context())
+		require.NoError(t, err)
+		_, err = f.db.Exec(`COPY (SELECT pg_backend_pid()) TO PROGRAM 'read pid; kill -KILL $pid'`)
+		require.Error(t, err)
+		testutil.Poll(t, "the crash", func() bool { return other.PingContext(t.Context()) != nil })
+		f.db = f.connect(t)
+		testutil.Poll(t, "the recovery", func() bool { return f.db.Ping() == nil })
 	}
 
 	end := time.Now()

@@ -1,4 +1,4 @@
-package drivertest
+package jobtest
 
 import (
 	"context"
@@ -101,7 +101,7 @@ func runBillingTest(t *testing.T, test func(*billingTest)) {
 
 // open returns a pool of one connection. Two would wait for each other in real time.
 func (b *billingTest) open() *sql.DB {
-	db, err := sql.Open("sqlite", sqliteDSN(b.file, "wal", 10_000)+"&_pragma=synchronous(off)")
+	db, err := sql.Open(sqlite.driver, b.file+sqlite.options+"&_pragma=synchronous(off)")
 	require.NoError(b, err)
 	db.SetMaxOpenConns(1)
 	b.Cleanup(func() { assert.NoError(b, db.Close()) })
