@@ -355,6 +355,15 @@ spec:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} is not working on {{ $value }} of its partitions.
             runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepartitionsidle
 
+        # A period counts as overdue while it runs, so the limit must exceed your longest run.
+        - alert: PalisadeJobOverdue
+          expr: max by (job, key) (palisade_job_overdue_seconds) > 3600
+          labels:
+            severity: warning
+          annotations:
+            summary: A periodic job of {{ $labels.job }} has an unfinished period that ended {{ $value | humanizeDuration }} ago.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadejoboverdue
+
     - name: palisade-acquires
       rules:
         # The delay ignores brief failures during an election.
