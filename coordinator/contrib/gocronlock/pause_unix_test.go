@@ -13,11 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/testutil"
-	"github.com/palisade-go/palisade/token"
 )
 
 // One scheduler sleeps through a tick, and resumes when the winner's hold of 500 ms has ended. A
-// run must be granted within the second of its tick, so two grants in one second repeat a tick.
+// Lock that succeeds is called within the second of its tick, so two in one second repeat a tick.
 func TestLocker_PausedProcessRepeatsNoTick(t *testing.T) {
 	testutil.Integration(t)
 	const pauses = 4
@@ -39,18 +38,17 @@ func TestLocker_PausedProcessRepeatsNoTick(t *testing.T) {
 		require.NoError(t, paused.Signal(syscall.SIGCONT))
 	}
 
-	tokensPerSecond := token.At(end) - token.At(end.Add(-time.Second))
-	runs := map[token.Token]int{} // by the second of their grant
+	runs := map[int64]int{} // by the second in which Lock was called
 	for r := range reports {
-		if r.Token >= token.At(end) {
+		if r.Locked >= end.Unix() {
 			break
 		}
-		if r.Token >= token.At(first) {
-			runs[(r.Token-token.At(first))/tokensPerSecond]++
+		if r.Locked >= first.Unix() {
+			runs[r.Locked-first.Unix()]++
 		}
 	}
-	require.NotEmpty(t, runs)
 	for second, n := range runs {
 		require.Equal(t, 1, n, "runs in second %d; all: %v", second, runs)
 	}
+	require.NotEmpty(t, runs)
 }

@@ -44,6 +44,24 @@ type report struct {
 	Tick  int64       // Unix time
 	Token token.Token // 0 unless the job ran
 	Stall bool        // the operating system did not run the process
+
+	// Locked, if not 0, is the Unix time at which a call of Lock began that has now succeeded.
+	Locked int64
+}
+
+// A reportingLocker passes the time of each successful call of Lock to locked.
+type reportingLocker struct {
+	gocron.Locker
+	locked func(began time.Time)
+}
+
+func (l reportingLocker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
+	began := time.Now()
+	lock, err := l.Locker.Lock(ctx, name)
+	if err == nil {
+		l.locked(began)
+	}
+	return lock, err
 }
 
 func TestMain(m *testing.M) {
@@ -90,7 +108,8 @@ func runScheduler(cfg schedulerConfig) {
 	check(c.WaitAvailable(ctx))
 	locker, err := gocronlock.NewLocker(c, "cron/", time.Second)
 	check(err)
-	s, err := gocron.NewScheduler(gocron.WithDistributedLocker(locker), gocron.WithClock(clock))
+	reporting := reportingLocker{locker, func(began time.Time) { send(report{ID: cfg.ID, Tick: tick(), Locked: began.Unix()}) }}
+	s, err := gocron.NewScheduler(gocron.WithDistributedLocker(reporting), gocron.WithClock(clock))
 	check(err)
 	_, err = s.NewJob(gocron.CronJob("* * * * * *", true),
 		gocron.NewTask(func() { send(report{ID: cfg.ID, Tick: tick(), Token: locker.Lease("job").Token()}) }),
