@@ -298,9 +298,14 @@ var idleCases = map[string]idleCase{
 }
 
 // scrapeIdle returns the values of palisade_partitions_idle at the given interval.
+//
+// The cases make their calls at whole seconds. Without the offset, every scrape would race with a
+// call, and could always see the reload that follows its failure.
 func scrapeIdle(t *testing.T, test idleCase, interval, total time.Duration) (values []string) {
+	const offset = 900 * time.Millisecond
 	synctest.Test(t, func(t *testing.T) {
 		m := test.start(t)
+		time.Sleep(offset)
 		for range total / interval {
 			time.Sleep(interval)
 			values = append(values, fmt.Sprint(scrape(t, m)["partitions_idle"]))
