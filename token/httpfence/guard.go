@@ -212,6 +212,7 @@ func (g *Guard) Wrap(next http.Handler) http.Handler {
 			refuseTimeoutHandler(w)
 		})
 	}
+	next = removingUploads(next)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r = protectHeaders(r)
 		x := &exchange{Guard: g, next: next}

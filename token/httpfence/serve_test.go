@@ -5,7 +5,9 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
+	"mime/multipart"
 	"net/http"
 	"runtime"
 	"strings"
@@ -31,6 +33,27 @@ func TestHandler_ReceivesBufferedRequest(t *testing.T) {
 	require.Equal(t, "mine 5 text", s.do(call{token: 5, body: "text", header: http.Header{"X-Own": {"mine"}}}).body)
 	chunked := rawHead + "Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n"
 	require.Equal(t, " 5 abc", s.raw(chunked, false).body)
+}
+
+func TestHandler_LeavesNoUploadedFile(t *testing.T) {
+	const form = "--b\r\nContent-Disposition: form-data; name=f; filename=f\r\n\r\ntext\r\n--b--\r\n"
+	header := http.Header{"Content-Type": {"multipart/form-data; boundary=b"}}
+	var upload *multipart.FileHeader
+	s := newService(t, httpfence.Config{})
+	s.handler = s.guard.Wrap(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		const maxMemory = 0 // so that the upload goes to a temporary file
+		require.NoError(t, r.ParseMultipartForm(maxMemory))
+		upload = r.MultipartForm.File["f"][0]
+	}))
+	for name, c := range map[string]call{
+		"write":        {token: 5, body: form, header: header},
+		"read":         {method: http.MethodGet, token: 5, body: form, header: header},
+		"without lock": {method: http.MethodGet, body: form, header: header},
+	} {
+		require.Equal(t, http.StatusOK, s.do(c).status, name)
+		_, err := upload.Open()
+		require.ErrorIs(t, err, fs.ErrNotExist, name)
+	}
 }
 
 func TestHandler_CompletesAfterClientDisconnect(t *testing.T) {
