@@ -6,6 +6,7 @@
 package ginfence
 
 import (
+	"context"
 	"net/http"
 
 	"github.com/gin-gonic/gin"
@@ -14,8 +15,9 @@ import (
 )
 
 // Middleware returns a middleware that runs the handlers after it only if guard accepts the
-// request. Put authentication, recovery and compression before it. It blocks while another request
-// has locked the resource; see [httpfence.Guard.Wrap].
+// request. Put authentication, recovery and compression before it, and any middleware that clears
+// Context.Errors. It blocks while another request has locked the resource; see
+// [httpfence.Guard.Wrap].
 //
 // A request has failed if a handler after the middleware panics or calls Context.Error. The errors
 // of earlier middleware do not count. If a handler calls Context.Error and leaves the status at
@@ -26,32 +28,43 @@ import (
 // token.ErrUnknownOutcome.
 //
 // The response to a write is held back until the handlers return, because they can fail after they
-// have answered. It is sent earlier if they flush it, or if its body exceeds 64 KiB. A later
-// failure then aborts it, unless an earlier middleware has wrapped the ResponseWriter without an
-// Unwrap method, as gin-contrib/gzip does.
+// have answered. It is sent earlier if they flush it, or if its body exceeds 64 KiB. The client
+// then has the status and the token, and a later failure can only abort the rest of the body. Even
+// that is impossible if an earlier middleware has wrapped the ResponseWriter without an Unwrap
+// method, as gin-contrib/gzip does.
+//
+// The handlers of a write cannot hijack the connection.
 func Middleware(guard *httpfence.Guard) gin.HandlerFunc {
 	return func(c *gin.Context) {
-		earlierErrors := len(c.Errors)
-		hasError := func() bool { return len(c.Errors) > earlierErrors }
+		// Only the guard may run the remaining handlers. Unless they have returned, Gin would run
+		// them without the guard: after a rejection, and after a panic whose recovery does not
+		// call Context.Abort. A stale write could then overwrite that of the next holder.
+		returned := false
+		defer func() {
+			if !returned {
+				c.Abort()
+			}
+		}()
 
-		var accepted, isWrite bool
+		failure := watchFailure(c)
+		var isWrite bool
 		next := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			accepted = true
-			isWrite = runsAsWrite(w, r)
+			isLocked := runsLocked(w)
+			isWrite = isLocked && r.Header.Get(httpfence.SharedHeader) == ""
+			if isLocked {
+				defer restoreContext(c.Request.Context(), c)
+			}
 			c.Request = r
 			if isWrite {
-				runWrite(c, hasError)
+				runWrite(c, failure)
 			} else {
 				c.Next()
 			}
+			returned = true
 		})
 		guard.Wrap(next).ServeHTTP(c.Writer, c.Request)
 
-		if !accepted {
-			c.Abort() // otherwise Gin runs the handlers after the rejection
-			return
-		}
-		if !hasError() {
+		if !failure.hasOccurred() {
 			return
 		}
 		if isWrite {
@@ -65,23 +78,28 @@ func Middleware(guard *httpfence.Guard) gin.HandlerFunc {
 	}
 }
 
-// runsAsWrite reports whether the guard that has passed on w and r treats r as a write. The method
-// does not show that, because Config.Safe decides. The guard withholds Hijack only from writes and
-// shared reads.
-func runsAsWrite(w http.ResponseWriter, r *http.Request) bool {
+// runsLocked reports whether the guard that has passed on w keeps the resource locked, as it does
+// for writes and shared reads. The method does not show that, because Config.Safe decides. The
+// guard withholds Hijack only from those requests.
+func runsLocked(w http.ResponseWriter) bool {
 	_, canHijack := w.(http.Hijacker)
-	isShared := r.Header.Get(httpfence.SharedHeader) != ""
-	return !canHijack && !isShared
+	return !canHijack
+}
+
+// restoreContext gives earlier middleware its context back. The guard cancels that of the handlers
+// when they return, which would fail any later call of a database.
+func restoreContext(ctx context.Context, c *gin.Context) {
+	c.Request = c.Request.WithContext(ctx)
 }
 
 // runWrite runs the handlers of a write with a heldWriter.
-func runWrite(c *gin.Context, hasError func() bool) {
-	w := &heldWriter{ResponseWriter: c.Writer, hasError: hasError}
+func runWrite(c *gin.Context, failure *failureWatch) {
+	w := &heldWriter{ResponseWriter: c.Writer, failure: failure}
 	c.Writer = w
 	returned := false
 	defer func() {
 		c.Writer = w.ResponseWriter
-		failed := !returned || hasError()
+		failed := !returned || failure.hasOccurred()
 		w.finish(failed)
 	}()
 	c.Next()

@@ -104,7 +104,10 @@ func send(t *testing.T, router *gin.Engine, transport httpfence.Transport, metho
 	return answer{status: response.StatusCode, body: string(body), err: err}
 }
 
-var holder = httpfence.Transport{Lease: lease(5)}
+var (
+	holder       = httpfence.Transport{Lease: lease(5)}
+	sharedHolder = httpfence.Transport{Lease: lease(5), Shared: true}
+)
 
 func put(t *testing.T, l layout, handler gin.HandlerFunc) answer {
 	t.Helper()
@@ -144,6 +147,48 @@ func TestMiddleware_RejectsStaleWrite(t *testing.T) {
 	}
 }
 
+// Gin runs the remaining handlers after a recovery that does not abort.
+func TestMiddleware_RunsNoHandlerAfterPanic(t *testing.T) {
+	onlyAnswer := gin.CustomRecoveryWithWriter(io.Discard, func(c *gin.Context, _ any) { c.Status(500) })
+	runs := 0
+	handler := func(*gin.Context) { runs++ }
+
+	l := layout{before: gin.HandlersChain{onlyAnswer}, behind: gin.HandlersChain{panicWith(errFault)}}
+	require.Equal(t, answer{status: 500}, put(t, l, handler))
+	require.Zero(t, runs, "after a panic behind the guard")
+
+	resource := func(*http.Request) (string, error) { panic(errFault) }
+	guard, err := httpfence.New(&httpfence.MemoryStore{}, httpfence.Config{Resource: resource})
+	require.NoError(t, err)
+	router := gin.New()
+	router.PUT(path, onlyAnswer, ginfence.Middleware(guard), handler)
+	require.Equal(t, answer{status: 500}, send(t, router, holder, http.MethodPut, ""))
+	require.Zero(t, runs, "after a panic in the guard's configuration")
+}
+
+func TestMiddleware_KeepsContextOfEarlierMiddleware(t *testing.T) {
+	answerContextError := func(c *gin.Context) {
+		c.Next()
+		c.String(http.StatusOK, "%v, aborted: %t", c.Request.Context().Err(), c.IsAborted())
+	}
+	router := newRouter(t, layout{before: gin.HandlersChain{answerContextError}}, steps())
+	want := answer{status: 200, body: "<nil>, aborted: false"}
+	require.Equal(t, want, send(t, router, holder, http.MethodPut, ""))
+	require.Equal(t, want, send(t, router, sharedHolder, http.MethodGet, ""))
+}
+
+func TestMiddleware_WriteCannotHijack(t *testing.T) {
+	hijack := func(c *gin.Context) {
+		conn, _, err := http.NewResponseController(c.Writer).Hijack()
+		if err == nil {
+			_ = conn.Close()
+			return
+		}
+		c.String(http.StatusOK, "%v", err)
+	}
+	require.Equal(t, answer{status: 200, body: http.ErrNotSupported.Error()}, put(t, layout{}, hijack))
+}
+
 func TestMiddleware_KeepsAnswerOfWrite(t *testing.T) {
 	sendNow := func(c *gin.Context) { c.AbortWithStatus(http.StatusAccepted) }
 	writeString := func(c *gin.Context) { _, _ = c.Writer.WriteString("b") }
@@ -169,6 +214,11 @@ func TestMiddleware_KeepsAnswerOfWrite(t *testing.T) {
 }
 
 func TestMiddleware_NeverConfirmsFailedWrite(t *testing.T) {
+	clearErrors := func(c *gin.Context) { c.Errors = nil }
+	recoverAndAnswer := func(c *gin.Context) {
+		defer func() { c.String(http.StatusOK, "%v", recover()) }()
+		panic(errFault)
+	}
 	for name, handler := range map[string]gin.HandlerFunc{
 		"error":                 fail,
 		"204, then error":       steps(setStatus(204), fail),
@@ -178,7 +228,9 @@ func TestMiddleware_NeverConfirmsFailedWrite(t *testing.T) {
 		"error, then flush":     steps(fail, flush),
 		"body, then error":      steps(respond(200, "done"), fail),
 		"404, then error":       steps(setStatus(404), fail),
+		"error, body, cleared":  steps(fail, respond(200, "done"), clearErrors),
 		"panic":                 panicWith(errFault),
+		"panic, then body":      recoverAndAnswer,
 		"body, then panic":      steps(respond(200, "done"), panicWith(errFault)),
 		"panic with conn reset": panicWith(errReset),
 	} {
@@ -208,6 +260,22 @@ func TestMiddleware_AbortsAnswerThatWasSent(t *testing.T) {
 	}
 }
 
+// Engine.HandleContext replaces the ResponseWriter, and clears the errors.
+func TestMiddleware_FollowsForwardedWrite(t *testing.T) {
+	forward := func(target gin.HandlerFunc) answer {
+		var router *gin.Engine
+		router = newRouter(t, layout{before: gin.HandlersChain{fail}}, func(c *gin.Context) {
+			c.Request.URL.Path = "/target"
+			router.HandleContext(c)
+		})
+		router.PUT("/target", target)
+		return send(t, router, holder, http.MethodPut, "")
+	}
+	require.Equal(t, answer{status: 200, body: "done"}, forward(respond(200, "done")))
+	require.ErrorIs(t, forward(fail).err, token.ErrUnknownOutcome)
+	require.ErrorIs(t, forward(steps(respond(200, "done"), fail)).err, token.ErrUnknownOutcome)
+}
+
 func TestMiddleware_ErrorWithoutStatusIs500(t *testing.T) {
 	for _, name := range []string{"recovery before", "recovery and gzip before", "gzip behind"} {
 		require.Equal(t, answer{status: 500}, put(t, layouts[name], fail), name)
@@ -224,7 +292,6 @@ func TestMiddleware_IgnoresEarlierErrors(t *testing.T) {
 }
 
 func TestMiddleware_ReadKeepsTokenAfterError(t *testing.T) {
-	sharedHolder := httpfence.Transport{Lease: lease(5), Shared: true}
 	for _, status := range []int{http.StatusNoContent, http.StatusNotFound} {
 		router := newRouter(t, layout{}, steps(fail, setStatus(status)))
 		require.Equal(t, answer{status: status}, send(t, router, holder, http.MethodGet, ""))

@@ -1,6 +1,8 @@
 package ginfence
 
 import (
+	"bufio"
+	"net"
 	"net/http"
 	"time"
 
@@ -24,7 +26,7 @@ var pastDeadline = time.Unix(1, 0)
 //     Gin's compressor does not support.
 type heldWriter struct {
 	gin.ResponseWriter
-	hasError func() bool // reports whether a guarded handler has called Context.Error
+	failure *failureWatch
 
 	holding  bool   // the response has begun, and is not yet released
 	body     []byte // while holding
@@ -45,19 +47,21 @@ func (w *heldWriter) WriteHeaderNow() {
 		w.ResponseWriter.WriteHeaderNow()
 		return
 	}
-	w.holding = true
+	w.hold()
 }
 
 // Write implements http.ResponseWriter. An empty p does not begin the response, because Gin's
 // compressor writes one for a handler that has not answered.
 func (w *heldWriter) Write(p []byte) (int, error) {
-	if len(w.body)+len(p) > maxHeldBytes {
-		w.release(w.hasError())
+	if !w.released && len(w.body)+len(p) > maxHeldBytes {
+		w.releaseEarly()
 	}
 	if w.released {
 		return w.ResponseWriter.Write(p)
 	}
-	w.holding = w.holding || len(p) > 0
+	if len(p) > 0 {
+		w.hold()
+	}
 	w.body = append(w.body, p...)
 	return len(p), nil
 }
@@ -67,8 +71,16 @@ func (w *heldWriter) WriteString(s string) (int, error) { return w.Write([]byte(
 
 // Flush implements http.Flusher.
 func (w *heldWriter) Flush() {
-	w.release(w.hasError())
+	if !w.released {
+		w.releaseEarly()
+	}
 	w.ResponseWriter.Flush()
+}
+
+// Hijack implements http.Hijacker. It always fails, because the connection could outlive the
+// resource lock.
+func (w *heldWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	return nil, nil, http.ErrNotSupported
 }
 
 // Written implements gin.ResponseWriter.
@@ -84,6 +96,20 @@ func (w *heldWriter) Size() int {
 
 // Unwrap supports http.ResponseController.
 func (w *heldWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// hold begins the response, unless it has begun.
+func (w *heldWriter) hold() {
+	if !w.holding {
+		w.holding = true
+		w.failure.record()
+	}
+}
+
+// releaseEarly sends what is held, although the handlers have not returned.
+func (w *heldWriter) releaseEarly() {
+	w.failure.record()
+	w.release(w.failure.hasOccurred())
+}
 
 // release sends what is held. If the write has failed, only an error status keeps the token.
 func (w *heldWriter) release(failed bool) {
@@ -108,7 +134,8 @@ func (w *heldWriter) release(failed bool) {
 // write before that failed.
 func (w *heldWriter) finish(failed bool) {
 	hasToken := w.Header().Get(httpfence.TokenHeader) != ""
-	confirmed := w.released && hasToken && w.Status() < http.StatusBadRequest
+	sent := w.released || w.ResponseWriter.Written() // Engine.HandleContext bypasses w
+	confirmed := sent && hasToken && w.Status() < http.StatusBadRequest
 	if failed && confirmed {
 		_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(pastDeadline) // may be unsupported
 	}
