@@ -183,28 +183,6 @@ func TestBrowser_KeepsBannerVisible(t *testing.T) {
 	}
 }
 
-func TestBrowser_CountsMatchesByHolder(t *testing.T) {
-	testutil.Integration(t)
-	const partitions = 150
-	s := newSite(t, 3, Options{}, realTime, sameName)
-	for p := range partitions {
-		node := 1 + p%3/2
-		s.hold(node, nil, fmt.Sprint("orders/partition/", p))
-	}
-	s.hold(1, []coordinator.AcquireOption{coordinator.WithShared()}, "orders/roster")
-	s.hold(1, nil, "backorders/partition/0")
-	require.NoError(t, s.WaitEqualDumps(testContext(t)))
-	address, _ := serveWithScript(t, s.dashboard, "", reportTextAt(0), nil)
-	for path, want := range map[string]string{
-		"find?prefix=orders/partition/": `150 keys match\s+Holder\s+Keys\s+vm#1\s+100\s+vm#2\s+50\s`,
-		"find?q=ORDERS/partition/":      `151 keys match\s+Holder\s+Keys\s+vm#1\s+101\s+vm#2\s+50\s`,
-	} {
-		text := reportedText(t, address+path, time.Second)
-		require.Regexp(t, `(?s)`+want+`.*orders/partition/0`, text)
-		require.NotContains(t, text, "incomplete")
-	}
-}
-
 func TestBrowser_SearchesWithinPrefix(t *testing.T) {
 	testutil.Integration(t)
 	s := newSite(t, 1, Options{}, realTime)

@@ -2,9 +2,11 @@ package dashboard
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -122,6 +124,31 @@ func TestSearch_CountsByHolder(t *testing.T) {
 	require.Equal(t, []holderCount{{"client b", 2*maxHits + 1, true}, {"client a", 1, false}, {"client c", 1, false}}, result.Holders)
 	require.Regexp(t, `(?s)203 keys match.*incomplete.*7 in all.*1 of these keys are unconfirmed.*no holder</td><td class="n">1<`,
 		section(renderPage(t, "find", result), "holders"))
+}
+
+func TestDashboard_CountsMatchesByHolder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const partitions = 150
+		s := newSite(t, 3, Options{}, sameName)
+		for p := range partitions {
+			node := 1 + p%3/2
+			s.hold(node, nil, fmt.Sprint("orders/partition/", p))
+		}
+		s.hold(1, []coordinator.AcquireOption{coordinator.WithShared()}, "orders/roster")
+		s.hold(1, nil, "backorders/partition/0")
+		require.NoError(t, s.WaitEqualDumps(testContext(t)))
+
+		tags := regexp.MustCompile(`<[^>]*>`)
+		for path, want := range map[string]string{
+			"find?prefix=orders/partition/": `150 keys match\s+Holder\s+Keys\s+vm#1\s+100\s+vm#2\s+50\s`,
+			"find?q=ORDERS/partition/":      `151 keys match\s+Holder\s+Keys\s+vm#1\s+101\s+vm#2\s+50\s`,
+		} {
+			_, _, page := get(s.dashboard, path)
+			text := tags.ReplaceAllString(page, " ")
+			require.Regexp(t, `(?s)`+want+`.*orders/partition/0`, text)
+			require.NotContains(t, text, "incomplete")
+		}
+	})
 }
 
 // A stale list goes on without a group that has failed, so it may have skipped keys.
