@@ -39,7 +39,7 @@ func readmeRoute(ctx context.Context, c *coordinator.Coordinator, load func(cont
 	deposit := accounts.Handle("deposit", func(ctx context.Context, l *Ledger, account string, cents int64) (int64, error) {
 		return l.Deposit(ctx, account, cents)
 	})
-	go func() { log.Print(accounts.Run(ctx, load)) }() // load reads the Ledger of one partition
+	go func() { log.Print(accounts.Run(ctx, load)) }() // load raises the fence of one partition, and reads its Ledger
 
 	balance, err := deposit(ctx, "alice", 100) // from any goroutine of any process
 	return balance, err
