@@ -170,13 +170,17 @@ func (d *Dashboard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		// that withholds the body would then keep its place in the limiter forever.
 		h.Set("Connection", "close")
 	}
+	query, err := url.ParseQuery(r.URL.RawQuery)
+	if err != nil { // without its prefix, a search would count all keys
+		http.Error(w, err.Error()+"; in a key or prefix, write % as %25, and ; as %3B", http.StatusBadRequest)
+		return
+	}
 	end, err := d.limiter.begin(r.Context())
 	if err != nil {
 		serveUnavailable(w, err)
 		return
 	}
 	defer end()
-	query := r.URL.Query()
 	switch path {
 	case "/":
 		render(w, http.StatusOK, "main", d.view(r.Context(), time.Now(), parseListOptions(query)))
@@ -230,6 +234,9 @@ func (d *Dashboard) serveSearch(w http.ResponseWriter, r *http.Request, query ur
 	status := http.StatusOK
 	switch {
 	case result.Matches > 0: // result.Incomplete describes any error
+	case errors.Is(err, coordinator.ErrInvalid):
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
 	case err != nil && asJSON:
 		serveUnavailable(w, err)
 		return
@@ -256,7 +263,7 @@ func parseBytes(query url.Values, name, hexName string) (string, error) {
 	}
 	decoded, err := hex.DecodeString(query.Get(hexName))
 	if err != nil {
-		return "", fmt.Errorf("invalid %s parameter", hexName)
+		return "", fmt.Errorf("invalid %s parameter: it must be pairs of hexadecimal digits", hexName)
 	}
 	return string(decoded), nil
 }

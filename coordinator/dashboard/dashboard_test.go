@@ -428,6 +428,28 @@ func TestOverview_Lags(t *testing.T) {
 	require.Equal(t, []string{"node-1 is stalled, 7 entries behind", "node-3 is catching up, 2 entries behind"}, v.Groups[0].Lags)
 }
 
+func TestDashboard_RefusesBadQuery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, Options{})
+		tooLong := strings.Repeat("x", 5000)
+		for path, want := range map[string]string{
+			"json/key?hex=x":              "pairs of hexadecimal digits",
+			"json/key?key=":               "key is empty",
+			"key?key=a%zz":                "write % as %25",
+			"find?prefix=100%+":           "write % as %25",
+			"find?prefix=orders;x":        "; as %3B",
+			"find?prefix=" + tooLong:      "at most 512 bytes",
+			"json/find?prefix=" + tooLong: "at most 512 bytes",
+		} {
+			status, _, body := get(s.dashboard, path)
+			require.Equal(t, http.StatusBadRequest, status, "%.40s", path)
+			require.Contains(t, body, want, "%.40s", path)
+		}
+		status, _, _ := get(s.dashboard, "find?q="+tooLong)
+		require.Equal(t, http.StatusOK, status, "a long text only matches no key")
+	})
+}
+
 func TestDashboard_KeyPage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3, Options{ShowMetadata: true})
@@ -455,10 +477,6 @@ func TestDashboard_KeyPage(t *testing.T) {
 		require.False(t, v.InUse)
 		_, _, html := get(s.dashboard, "key?key=free")
 		require.Contains(t, html, "The key is free")
-		status, _, _ = get(s.dashboard, "json/key?hex=x")
-		require.Equal(t, http.StatusBadRequest, status)
-		status, _, _ = get(s.dashboard, "json/key?key=")
-		require.Equal(t, http.StatusBadRequest, status)
 
 		// Without quorum.
 		s.Isolate(1)
