@@ -52,7 +52,7 @@ type searchResult struct {
 type holderCount struct {
 	Holder string `json:"holder"`
 	Keys   int    `json:"keys"`
-	// MayBeSeveral is set for a client with several keys. The cluster lists the clients that have
+	// MayBeSeveral is set for a client with several leases. The cluster lists the clients that have
 	// the same name and instance as one process, and the instance is the host name by default.
 	MayBeSeveral bool `json:"may_be_several,omitempty"`
 }
@@ -85,8 +85,9 @@ type searcher struct {
 	rows       rowBuilder
 	leaderless map[int]bool
 
-	keysByHolder map[coordinator.Process]int
-	searched     int // the number of keys that scan has compared
+	keysByHolder   map[coordinator.Process]int
+	leasesByHolder map[coordinator.Process]int
+	searched       int // the number of keys that scan has compared
 }
 
 // run searches each key at most once.
@@ -96,6 +97,7 @@ type searcher struct {
 // keys before and after those.
 func (s *searcher) run() error {
 	s.keysByHolder = map[coordinator.Process]int{}
+	s.leasesByHolder = map[coordinator.Process]int{}
 	defer s.countHolders()
 
 	first, last, err := s.listPrefixed()
@@ -165,7 +167,11 @@ func (s *searcher) add(k coordinator.KeyInfo) {
 	var holders []coordinator.Process
 	for _, h := range slices.Concat(k.Holders, k.Delayed) {
 		holds := h.Delay == 0 || isDetached(h)
-		if holds && !slices.Contains(holders, h.Process) {
+		if !holds {
+			continue
+		}
+		s.leasesByHolder[h.Process]++
+		if !slices.Contains(holders, h.Process) {
 			holders = append(holders, h.Process)
 			s.keysByHolder[h.Process]++
 		}
@@ -186,7 +192,7 @@ func (s *searcher) countHolders() {
 		r.Holders = append(r.Holders, holderCount{
 			Holder:       s.rows.labels.process(process),
 			Keys:         keys,
-			MayBeSeveral: process.Client != "" && keys > 1,
+			MayBeSeveral: process.Client != "" && s.leasesByHolder[process] > 1,
 		})
 	}
 	slices.SortFunc(r.Holders, func(a, b holderCount) int {

@@ -121,7 +121,7 @@ func TestSearch_CountsByHolder(t *testing.T) {
 	result := searchResult{Text: "k/"}
 	s := searcher{result: &result, list: listOf(keys, new(int)), leaderless: map[int]bool{2: true}}
 	require.NoError(t, s.run())
-	require.Equal(t, []holderCount{{"client b", 2*maxHits + 1, true}, {"client a", 1, false}, {"client c", 1, false}}, result.Holders)
+	require.Equal(t, []holderCount{{"client b", 2*maxHits + 1, true}, {"client a", 1, true}, {"client c", 1, false}}, result.Holders)
 	require.Regexp(t, `(?s)203 keys match.*incomplete.*7 in all.*1 of these keys are unconfirmed.*no holder</td><td class="n">1<`,
 		section(renderPage(t, "find", result), "holders"))
 }
