@@ -10,6 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -129,6 +131,24 @@ func TestBrowser_ShowsNoPartOfValue(t *testing.T) {
 			assert.Empty(t, s.reportedAtWidth(t, width, path, script), "%q at %d px", path, width)
 		}
 	}
+}
+
+// A value that is wider than its table could never be read whole, and gets no mask.
+func TestBrowser_WrapsLongNamesOnPhone(t *testing.T) {
+	testutil.Integration(t)
+	longName := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Name = strings.Repeat("m", 63) })
+	s := newSite(t, 1, Options{}, realTime, longName)
+	s.hold(1, nil, "k")
+	tooWide := s.reportedAtWidth(t, phoneWidth, "", `
+		const tooWide = [];
+		for (const box of document.querySelectorAll(".scroll")) {
+			const { left, right } = uncoveredEdges(box);
+			for (const heading of box.querySelectorAll("thead th")) {
+				if (heading.offsetWidth > right - left) tooWide.push(heading.textContent);
+			}
+		}
+		report(tooWide.join(", "));`)
+	require.Empty(t, tooWide)
 }
 
 func TestBrowser_KeepsHeadingsOverTheirColumns(t *testing.T) {

@@ -119,6 +119,20 @@ func TestBrowser_KeepsFocusedRowInView(t *testing.T) {
 	}
 }
 
+// The script focuses a row at the top of the window. Then the page gets old.
+func TestBrowser_KeepsFocusBelowNewBanner(t *testing.T) {
+	testutil.Integration(t)
+	s := newSite(t, 1, Options{}, realTime)
+	s.hold(1, nil, "k")
+	stopped := func(load int64) bool { return load == 1 }
+	address, _ := serveWithScript(t, s.dashboard, "", visibleCharsScript+`
+		const link = document.querySelector("#leases .key");
+		link.focus();
+		scrollBy(0, link.getBoundingClientRect().top - 20);
+		setTimeout(() => report(charsInView(document.activeElement).map((c) => c.char).join("")), 6000);`, stopped)
+	require.Equal(t, "k", reportedText(t, address, 7*time.Second, "--window-size=500,500"))
+}
+
 func TestBrowser_UpdatesSectionWithFocus(t *testing.T) {
 	testutil.Integration(t)
 	s := newSite(t, 1, Options{}, realTime)

@@ -173,6 +173,7 @@ func TestBrowser_SaysWhenDataIsOld(t *testing.T) {
 		require.Regexp(t, `Its data is 5 s old, as of [\d:]+ UTC. The last update failed`, text, path)
 		require.NotContains(t, text, "can take locks", path)
 		require.NotContains(t, text, "The cluster is", path)
+		require.NotContains(t, text, "healthy", path)
 	}
 
 	address, _ := serveWithScript(t, s.dashboard, "", frozen+reportTextAt(4500*time.Millisecond), nil)

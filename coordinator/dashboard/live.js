@@ -60,11 +60,17 @@ function showAge() {
   const age = msSince(lastUpdate.requested);
   const stale = age > staleAfterMs || (slow && !outdated.hidden);
   const hasBadNews = health.querySelector(":scope > :not(.ok)") !== null;
+  const bannerAppears = stale && outdated.hidden;
+  const restoreFocus = bannerAppears ? saveFocus() : null;
   health.hidden = stale && !hasBadNews;
   outdated.hidden = !stale;
   if (stale) {
     const cause = paused ? "Updates are paused." : trouble;
     outdatedAge.textContent = `Its data is ${formatAge(age)} old, ${lastUpdate.asOf}. ${cause}`;
+  }
+  if (bannerAppears) { // it may cover the focus
+    reserveBannerHeight();
+    restoreFocus();
   }
 }
 
