@@ -170,7 +170,7 @@ func TestHealth_SpareHasNoProblem(t *testing.T) {
 			_, _, page := get(dashboardOf(s.coordinator(node)), "")
 			require.NotRegexp(t, `class="(alert|bad|problem|warning)\b`, page)
 			require.Regexp(t, `>node-4\b.*<td>spare</td>`, section(page, "members"))
-			require.Regexp(t, `(?s)</th><td>node-\d</td>.*node-1, node-2, node-3`, section(page, "groups"))
+			require.Regexp(t, `(?s)</th><td class="text">node-\d</td>.*node-1, node-2, node-3`, section(page, "groups"))
 		}
 
 		s.Node(3).Close()
