@@ -41,15 +41,15 @@ linters:
       analyze-types: true
       forbid:
         - pattern: ^runtime\.SetFinalizer$
-          msg: garbage collection must not change lock state (docs/decisions.md)
+          msg: garbage collection must not change lock state (docs/internals/decisions.md)
 
     depguard:
       rules:
         dragonboat:
           files: [$all, "!**/internal/memberside/raftnode/**", "!**/internal/memberside/raftlog/**", "!**/internal/memberside/raftdir/**", "!**/testing/clustersim/**", "!**/testing/testcluster/**", "!**/host/lag_test.go", "!**/integration/membership_test.go", "!**/pebbleutil/nosync.go"]
           deny:
-            - {pkg: github.com/lni, desc: use raftnode (docs/decisions.md)}
-            - {pkg: github.com/cockroachdb/pebble$, desc: use pebble/v2 (docs/decisions.md)}
+            - {pkg: github.com/lni, desc: use raftnode (docs/internals/decisions.md)}
+            - {pkg: github.com/cockroachdb/pebble$, desc: use pebble/v2 (docs/internals/decisions.md)}
         layers:
           files: ["**/token/**", "**/statemachine/**", "**/transport/**", "**/internal/netstream/**"]
           deny:

@@ -142,7 +142,7 @@ var targets = slices.Concat([]target{
 	{text: "leader: failover / previous build", value: failover("leader", palisade), by: failover("leader", "previous"), limit: 1.1},
 	{text: "frozen: failover / previous build", value: failover("frozen", palisade), by: failover("frozen", "previous"), limit: 1.1},
 
-	// docs/benchmarks.md
+	// docs/reference/benchmarks.md
 	{text: "own-1: acquire p50 / etcd", value: serial(palisade, suite.AcquireP50), by: serial("etcd", suite.AcquireP50), limit: 0.75},
 	{text: "own-256: throughput / Redis", value: rate("own-256", palisade), by: rate("own-256", "redis"), limit: 1, atLeast: true},
 	{text: "own-256: client throughput / etcd", value: rate("own-256", clients), by: rate("own-256", "etcd"), limit: 4, atLeast: true},
@@ -174,7 +174,7 @@ var targets = slices.Concat([]target{
 	{text: "memory-tenants: MiB resident", value: series{"memory-tenants", clients, suite.PeakMemory}, limit: 1024},
 	{text: "memory-all: MiB resident", value: series{"memory-all", clients, suite.PeakMemory}, limit: 1024},
 
-	// The advice of "Choosing Groups and Replicas" in docs/operations.md
+	// The advice of "Choosing Groups and Replicas" in docs/operations/operations.md
 	{text: "own-16: throughput, default / 1 group", value: rate("own-16", palisade), by: rate("own-16", "groups-1"), limit: 0.85, atLeast: true},
 	{text: "many-16: throughput, default / 1 group", value: rate("many-16", palisade), by: rate("many-16", "groups-1"), limit: 0.65, atLeast: true},
 	{text: "hold-16: throughput, default / 1 group", value: rate("hold-16", palisade), by: rate("hold-16", "groups-1"), limit: 0.9, atLeast: true},

@@ -21,7 +21,7 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// This file checks G1 to G11 of docs/guarantees.md on a real Raft cluster: in detail
+// This file checks G1 to G11 of docs/reference/guarantees.md on a real Raft cluster: in detail
 // in virtual time, and once more in TestGuarantees_RealTime. locks_test.go checks G12.
 
 // G1: a key has at most one holder, even while leaders crash.

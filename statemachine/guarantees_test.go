@@ -13,7 +13,7 @@ import (
 )
 
 // These tests use events and queries to check the guarantees that apply to the
-// state machine. The labels G1 to G11 refer to docs/guarantees.md.
+// state machine. The labels G1 to G11 refer to docs/reference/guarantees.md.
 
 // runRandomLog applies a random log and calls check after each entry.
 func runRandomLog(t *testing.T, entries int, check func(m *Machine, b Batch, events []Event)) {

@@ -26,7 +26,7 @@ func ExampleGuard_Do() {
 	fmt.Println(document)
 	// Output:
 	// <nil>
-	// token: stale: resource "document" rejected token 33: highest accepted is 34 (if the lease is still held, acquire it again; if this repeats, check that only one lock key protects the resource, in exclusive mode; see docs/fencing.md)
+	// token: stale: resource "document" rejected token 33: highest accepted is 34 (if the lease is still held, acquire it again; if this repeats, check that only one lock key protects the resource, exclusively; see docs/guides/fencing.md)
 	// new holder's text
 }
 
@@ -56,7 +56,7 @@ func ExampleGuard_Read() {
 	// read first draft
 	// read first draft
 	// <nil>
-	// token: stale: resource "document" rejected token 35: highest accepted is 36 (if the lease is still held, acquire it again; if this repeats, check that only one lock key protects the resource, in exclusive mode; see docs/fencing.md)
+	// token: stale: resource "document" rejected token 35: highest accepted is 36 (if the lease is still held, acquire it again; if this repeats, check that only one lock key protects the resource, exclusively; see docs/guides/fencing.md)
 }
 
 func ExampleParse() {

@@ -18,7 +18,7 @@ import (
 
 func TestStaleError_Message(t *testing.T) {
 	require.EqualError(t, &token.StaleError{Resource: "disk", Given: 33, Highest: 34},
-		`token: stale: resource "disk" rejected token 33: highest accepted is 34 (if the lease is still held, acquire it again; if this repeats, check that only one lock key protects the resource, in exclusive mode; see docs/fencing.md)`)
+		`token: stale: resource "disk" rejected token 33: highest accepted is 34 (if the lease is still held, acquire it again; if this repeats, check that only one lock key protects the resource, exclusively; see docs/guides/fencing.md)`)
 	long := &token.StaleError{Resource: string(make([]byte, 1<<16)), Given: 1, Highest: 2}
 	require.Less(t, len(long.Error()), 500)
 }

@@ -77,7 +77,7 @@ type StaleError struct {
 func (e *StaleError) Error() string {
 	if e.Pruned {
 		return fmt.Sprintf("%v: resource %s rejected token %s: fences up to %s have been pruned "+
-			"(if the lease is still held, acquire it again; see docs/fencing.md#pruning-fences)",
+			"(if the lease is still held, acquire it again; see docs/guides/fencing.md#pruning-fences)",
 			ErrStale, clip(e.Resource), e.Given, e.Highest)
 	}
 	// A guard cannot tell an old lease from a mistake, so the advice is conditional. A new
@@ -88,7 +88,7 @@ func (e *StaleError) Error() string {
 	// does not suggest it.
 	return fmt.Sprintf("%v: resource %s rejected token %s: highest accepted is %s "+
 		"(if the lease is still held, acquire it again; if this repeats, "+
-		"check that only one lock key protects the resource, in exclusive mode; see docs/fencing.md)",
+		"check that only one lock key protects the resource, exclusively; see docs/guides/fencing.md)",
 		ErrStale, clip(e.Resource), e.Given, e.Highest)
 }
 

@@ -76,7 +76,7 @@ func (c Cluster) Diagnose() Diagnosis {
 			Problem: problem,
 			Effect:  c.describeTolerance(),
 			NextStep: "stop no other member; if this lasts, repair or restart the affected member; " +
-				"if that member stays down, start another process to replace it; see docs/runbooks.md",
+				"if that member stays down, start another process to replace it; see docs/runbooks/cluster.md",
 		}
 	}
 	if len(c.Warnings) > 0 {

@@ -12,7 +12,7 @@ type Warning struct {
 }
 
 // WarningKind identifies the condition of a [Warning]. The values do not change, but later versions
-// may add others. "Warnings" in docs/runbooks.md says what to do about each.
+// may add others. "Warnings" in docs/runbooks/cluster.md says what to do about each.
 type WarningKind string
 
 // The kinds of warnings that concern the running cluster.

@@ -53,7 +53,7 @@ func (c *Clock) SetRate(rate float64) {
 // the clock is frozen, the node's renewal, expiry and retry deadlines do not
 // arrive.
 //
-// A frozen clock exceeds the 5% drift that docs/guarantees.md assumes. A lease can
+// A frozen clock exceeds the 5% drift that docs/reference/guarantees.md assumes. A lease can
 // then report that it is held after the key was granted again, and only fencing
 // protects the resource. See package history for how to check such a test.
 func (c *Clock) Freeze() {

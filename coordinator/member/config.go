@@ -57,7 +57,7 @@ const (
 //	}
 //
 // For local development, set only Development. For other fields, the zero value selects the
-// default. docs/configuration.md explains how to choose the values.
+// default. docs/reference/configuration.md explains how to choose the values.
 //
 // Groups, Replicas, MaxTTL and Size form the bootstrap config, which must be the same on all
 // members of a new cluster. Afterwards, members use the values that the cluster has stored. Only a
@@ -90,7 +90,8 @@ type Config struct {
 	//
 	// With [Ephemeral], the running processes replace the lost cluster with an empty one by
 	// themselves. That ends all leases, minimum holds and detached locks. It is safe only if Seeds
-	// list every running process, at most a minute late. See "Storage" in docs/configuration.md.
+	// list every running process, at most a minute late. See "Storage" in
+	// docs/reference/configuration.md.
 	Storage Storage
 
 	// Cluster is the cluster's name: 1 to 64 ASCII letters, digits, hyphens,
@@ -162,7 +163,7 @@ type Config struct {
 	// minute.
 	//
 	// Set it before the first start, because raising it later ends all leases. Before you lower it,
-	// end the leases that have a longer TTL. See "Maximum TTL" in docs/configuration.md.
+	// end the leases that have a longer TTL. See "Maximum TTL" in docs/reference/configuration.md.
 	MaxTTL time.Duration
 
 	// TTL is the time to live of leases acquired without WithTTL, from
@@ -176,7 +177,7 @@ type Config struct {
 	// limits of the calls that wait some election timeouts for a response, such as TryAcquire.
 	//
 	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all members. The
-	// default is 1 second. See "Election timeout" in docs/configuration.md.
+	// default is 1 second. See "Election timeout" in docs/reference/configuration.md.
 	ElectionTimeout time.Duration
 
 	// Limits bounds the size and number of requests.
@@ -197,7 +198,7 @@ type Config struct {
 	//	}}
 	//
 	// A tenant may use only the keys with a listed prefix. "*" applies to all tenants without an
-	// entry, and a file without it is invalid. docs/sharing.md describes each field.
+	// entry, and a file without it is invalid. docs/operations/sharing.md describes each field.
 	//
 	// The member reads the file every second. If it is missing, empty or invalid, the member keeps
 	// the last valid policies. If there were none since Open, it serves no clients other than
@@ -226,8 +227,8 @@ type Config struct {
 // ClientLimits protects members from their clients. Use the same values on all
 // members. Zero fields select the defaults.
 //
-// With the defaults, clients can make a member use about 900 MiB. "Memory" in docs/clients.md has
-// the formula, and explains how to set GOMEMLIMIT.
+// With the defaults, clients can make a member use about 900 MiB. "Memory" in
+// docs/guides/clients.md has the formula, and explains how to set GOMEMLIMIT.
 type ClientLimits struct {
 	// MaxConnections limits the client connections of this member. Each client makes
 	// at most one to each member. Clients of one tenant can together use at most half of the
@@ -255,7 +256,7 @@ type ClientLimits struct {
 	// the same size, which members share by the same rule.
 	//
 	// The default is 64 MiB, which allows one tenant about 80,000 leases with short keys. See "Size
-	// of a request" in docs/configuration.md.
+	// of a request" in docs/reference/configuration.md.
 	MaxBytes int
 
 	// MaxWatches limits the watches of clients on this member. Each takes about 10 KiB. Clients

@@ -29,8 +29,8 @@ var hostname = os.Hostname
 //	PALISADE_KEY=certs/member.key
 //
 // Every other field that holds data has a variable too, such as PALISADE_ZONE or PALISADE_MAX_TTL;
-// docs/configuration.md lists them. An empty variable counts as unset, and one with a comment or
-// quotes is invalid. Logger is slog.Default().
+// docs/reference/configuration.md lists them. An empty variable counts as unset, and one with a
+// comment or quotes is invalid. Logger is slog.Default().
 //
 // Any other variable that begins with PALISADE_, in any letter case, is invalid, because it may be
 // a misspelled setting. The exceptions are the variables of clients and of palisadectl, and those

@@ -527,7 +527,7 @@ func TestOpenOrConnect_Errors(t *testing.T) {
 }
 
 func TestConfigurationPage_MatchesCode(t *testing.T) {
-	page, err := os.ReadFile("../../docs/configuration.md")
+	page, err := os.ReadFile("../../docs/reference/configuration.md")
 	require.NoError(t, err)
 	row := regexp.MustCompile("(?m)^\\| `(PALISADE_\\w+)` \\| (?:`(.*?)` )?\\| (?:`(.*?)` \\|)?")
 	var documented []setting.Setting

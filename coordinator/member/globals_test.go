@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Update docs/security.md if these lists change. The other tests of this package must not import
-// anything that adds to them.
+// Update docs/operations/security.md if these lists change. The other tests of this package must
+// not import anything that adds to them.
 func TestImport_RegistersOnlyDocumentedGlobals(t *testing.T) {
 	var vars, flags []string
 	expvar.Do(func(v expvar.KeyValue) { vars = append(vars, v.Key) })

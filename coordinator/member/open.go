@@ -99,7 +99,7 @@ func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 
 // corruptionAdvice is for any damaged file, because an interrupted move can leave any file missing
 // or truncated.
-const corruptionAdvice = `if a move of the directory was interrupted, repeat the move; otherwise see "Lost or corrupt data" in docs/runbooks.md`
+const corruptionAdvice = `if a move of the directory was interrupted, repeat the move; otherwise see "Lost or corrupt data" in docs/runbooks/cluster.md`
 
 // opener is the part of Open and ConfigFromEnv that members share with clients.
 var opener = bridge.DefaultOpener.(bridge.Opener[coordinator.ClientConfig, *coordinator.Coordinator])

@@ -106,8 +106,8 @@ func ExampleRouter() {
 	log.Print(err)
 }
 
-// This Service counts in memory, so a move resets its counters. docs/routing.md has one that stores
-// its state.
+// This Service counts in memory, so a move resets its counters. docs/guides/routing.md has one that
+// stores its state.
 func ExampleService() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()

@@ -23,8 +23,9 @@ var errNestedCall = fmt.Errorf("partition: %w: a routed call cannot make another
 // A Router runs each call in the process that owns its key's partition, on that partition's state
 // of type S. Calls for one key take turns, and need no request to the cluster.
 //
-// You carry the calls between the processes, by the rules in docs/routing.md. A [Service] does that
-// for you, so use a Router only if the owners are clients, or if you need another transport.
+// You carry the calls between the processes, by the rules in docs/reference/router.md. A
+// [Service] does that for you, so use a Router only if the owners are clients, or if you need
+// another transport.
 //
 // Calls for different keys overlap even within a partition, so what they share of the state needs a
 // mutex. Keep the partition's lease in the state, and fence every write with it. A call does not

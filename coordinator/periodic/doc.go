@@ -3,7 +3,7 @@
 //
 // Every process calls [Runner.Run]. When a period has ended, the process that gets the job's key
 // does the work. It saves the results in a guarded transaction, which also advances the job's row
-// in the table palisade_job. See docs/jobs.md.
+// in the table palisade_job. See docs/guides/jobs.md.
 //
 // # How a period runs
 //

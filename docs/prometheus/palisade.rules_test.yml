@@ -93,7 +93,7 @@ tests:
           - exp_labels: {job: w, instance: a, severity: critical}
             exp_annotations:
               summary: Node a of w stopped after a fatal error.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodestopped
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadenodestopped
 
   - name: PalisadeStorageFailed
     interval: 1m
@@ -109,7 +109,7 @@ tests:
           - exp_labels: {job: w, instance: a, severity: critical}
             exp_annotations:
               summary: The storage of node a of w has failed.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestoragefailed
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadestoragefailed
 
   - name: PalisadeNodeMissing
     interval: 1m
@@ -147,7 +147,7 @@ tests:
           - exp_labels: {job: w, severity: warning}
             exp_annotations:
               summary: Only 2 members of w are being scraped.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodemissing
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadenodemissing
 
   - name: PalisadeClusterMissing
     interval: 1m
@@ -177,7 +177,7 @@ tests:
           - exp_labels: {job: w, severity: critical}
             exp_annotations:
               summary: All 2 nodes of w have stopped reporting metrics.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeclustermissing
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeclustermissing
       - alertname: PalisadeClusterMissing
         eval_time: 24h
         exp_alerts: *missing
@@ -208,7 +208,7 @@ tests:
           - exp_labels: {job: w, severity: critical}
             exp_annotations:
               summary: In w, 1 processes cannot take locks.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocessunavailable
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeprocessunavailable
 
   - name: PalisadeMemberCatchingUp
     interval: 1m
@@ -230,7 +230,7 @@ tests:
           - exp_labels: {job: w, instance: a, severity: critical}
             exp_annotations:
               summary: Process a has not been admitted, or has not caught up.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademembercatchingup
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisademembercatchingup
 
   - name: PalisadeMemberRelayed
     interval: 1m
@@ -250,7 +250,7 @@ tests:
           - exp_labels: {job: w, instance: a, severity: warning}
             exp_annotations:
               summary: Node a of w serves 2 groups through another member.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadememberrelayed
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadememberrelayed
 
   - name: PalisadeNoMetrics
     interval: 1m
@@ -268,7 +268,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: No Palisade metrics are being scraped.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenometrics
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadenometrics
 
   - name: PalisadePeerUnreachable
     interval: 1m
@@ -286,7 +286,7 @@ tests:
           - exp_labels: {job: w, instance: a, peer: "3", severity: warning}
             exp_annotations:
               summary: Node a of w cannot reach node 3.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepeerunreachable
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadepeerunreachable
 
   - name: PalisadeDiskLow
     interval: 1m
@@ -304,7 +304,7 @@ tests:
           - exp_labels: {job: w, instance: a, severity: critical}
             exp_annotations:
               summary: Node a of w has 320MiB of free disk space; its replicas stop serving new requests below 256 MiB.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadedisklow
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadedisklow
 
   - name: PalisadeCertificateExpiring and PalisadeCertificateNearlyExpired
     interval: 1m
@@ -326,7 +326,7 @@ tests:
           - exp_labels: {job: w, instance: a, severity: warning}
             exp_annotations:
               summary: A certificate or CA of a of w is overdue for rotation.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecertificateexpiring
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadecertificateexpiring
       - alertname: PalisadeCertificateNearlyExpired
         eval_time: 56m
       - alertname: PalisadeCertificateNearlyExpired
@@ -335,7 +335,7 @@ tests:
           - exp_labels: {job: w, instance: a, severity: critical}
             exp_annotations:
               summary: The certificate chain of a of w has 3m 0s left.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecertificatenearlyexpired
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadecertificatenearlyexpired
 
   - name: PalisadeDiskFilling
     interval: 1m
@@ -355,7 +355,7 @@ tests:
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
               summary: Node b of w is predicted to run out of disk space within a day.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadediskfilling
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadediskfilling
 
   - name: PalisadeProcessPaused
     interval: 1m
@@ -385,7 +385,7 @@ tests:
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
               summary: Node b of w paused for up to 9.84 s, more than a quarter of the TTL.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocesspaused
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeprocesspaused
 
   - name: PalisadeJobOverdue
     interval: 1m
@@ -405,7 +405,7 @@ tests:
           - exp_labels: {job: w, key: billing, severity: warning}
             exp_annotations:
               summary: A periodic job of w has an unfinished period that ended 1h 1m 0s ago.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadejoboverdue
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadejoboverdue
 
   - name: PalisadeProcessStarved
     interval: 1m
@@ -431,7 +431,7 @@ tests:
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
               summary: Node b of w is starved of CPU time; its goroutines wait about 0.4 s to run.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocessstarved
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeprocessstarved
 
   - name: PalisadeReplicaStalled
     interval: 1m
@@ -453,7 +453,7 @@ tests:
           - exp_labels: {job: w, instance: a, group: "1", severity: warning}
             exp_annotations:
               summary: Node a of w has stopped applying entries in group 1.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadereplicastalled
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadereplicastalled
 
   - name: PalisadeEventsDropped
     interval: 1m
@@ -469,7 +469,7 @@ tests:
           - exp_labels: {job: w, instance: a, severity: warning}
             exp_annotations:
               summary: Node a of w dropped events, so its metrics undercount.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeeventsdropped
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeeventsdropped
       - alertname: PalisadeEventsDropped
         eval_time: 25m
 
@@ -491,7 +491,7 @@ tests:
           - exp_labels: {job: w, group: "1", severity: critical}
             exp_annotations:
               summary: Group 1 of w has no leader.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenoleader
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadenoleader
 
   - name: PalisadeNodeWithoutLeader
     interval: 1m
@@ -513,7 +513,7 @@ tests:
           - exp_labels: {job: w, instance: b, group: "1", severity: warning}
             exp_annotations:
               summary: Node b of w has lost contact with the leader of group 1.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodewithoutleader
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadenodewithoutleader
 
   - name: PalisadeFrequentElections
     interval: 1m
@@ -539,7 +539,7 @@ tests:
           - exp_labels: {job: busy, severity: warning}
             exp_annotations:
               summary: Cluster busy had 12 elections per group in the last hour.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadefrequentelections
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadefrequentelections
 
   - name: PalisadeNoLeader with all replicas down
     interval: 1m
@@ -555,7 +555,7 @@ tests:
           - exp_labels: {job: w, group: "1", severity: critical}
             exp_annotations:
               summary: Group 1 of w has no leader.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenoleader
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadenoleader
 
   - name: PalisadeMemberNeedsReplacement
     interval: 1m
@@ -571,7 +571,7 @@ tests:
           - exp_labels: {job: w, instance: a, severity: warning}
             exp_annotations:
               summary: Node a of w has lost its data and has not been replaced.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadememberneedsreplacement
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadememberneedsreplacement
 
   - name: PalisadeNoSpareVoters
     interval: 1m
@@ -593,7 +593,7 @@ tests:
           - exp_labels: {job: w, severity: warning}
             exp_annotations:
               summary: In w, 1 groups will lose their quorum if another voter fails.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenosparevoters
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadenosparevoters
 
   - name: PalisadeSecondCluster
     interval: 1m
@@ -613,7 +613,7 @@ tests:
           - exp_labels: {job: w, severity: critical}
             exp_annotations:
               summary: Another cluster has the same name as w, so a key can have two holders.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadesecondcluster
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadesecondcluster
 
   - name: PalisadeAtRisk
     interval: 1m
@@ -633,7 +633,7 @@ tests:
           - exp_labels: {job: w, kind: low_disk, severity: warning}
             exp_annotations:
               summary: Cluster w has the warning low_disk; palisadectl status says what its next failure would cost.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeatrisk
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeatrisk
 
   - name: PalisadeMembershipChangeBlocked
     interval: 1m
@@ -651,7 +651,7 @@ tests:
           - exp_labels: {job: w, severity: warning}
             exp_annotations:
               summary: A membership change in w has 2 blocked steps.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademembershipchangeblocked
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisademembershipchangeblocked
 
   - name: PalisadeCommitsSlow
     interval: 1m
@@ -677,7 +677,7 @@ tests:
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
               summary: Node b of w has a p99 commit latency of 0.729 s, more than half the proposal timeout.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecommitsslow
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadecommitsslow
 
   - name: PalisadeRenewalsFailing
     interval: 1m
@@ -695,7 +695,7 @@ tests:
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
               summary: Renewals keep failing on node b of w.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisaderenewalsfailing
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisaderenewalsfailing
 
   - name: PalisadeLeaseLost
     interval: 1m
@@ -717,7 +717,7 @@ tests:
           - exp_labels: {job: w, instance: a, reason: renewal_timeout, severity: warning}
             exp_annotations:
               summary: Node a of w lost leases that were not renewed in time (renewal_timeout).
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeleaselost
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeleaselost
 
   - name: PalisadeUnexpectedLeaseLoss
     interval: 1m
@@ -739,7 +739,7 @@ tests:
           - exp_labels: {job: w, instance: a, reason: stopped, severity: critical}
             exp_annotations:
               summary: Node a of w lost leases unexpectedly (stopped).
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunexpectedleaseloss
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeunexpectedleaseloss
 
   - name: PalisadeLateRelease
     interval: 1m
@@ -777,7 +777,7 @@ tests:
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
               summary: Node b of w released a lease up to 3.28 s after losing it.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadelaterelease
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadelaterelease
 
   - name: PalisadeStaleWrites
     interval: 1m
@@ -795,11 +795,11 @@ tests:
           - exp_labels: {job: w, instance: a, severity: warning}
             exp_annotations:
               summary: Node a of w reported writes with stale fencing tokens.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestalewrites
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadestalewrites
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
               summary: Node b of w reported writes with stale fencing tokens.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestalewrites
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadestalewrites
 
   - name: PalisadePersistentStaleWrites
     interval: 1m
@@ -823,11 +823,11 @@ tests:
           - exp_labels: {job: w, severity: critical}
             exp_annotations:
               summary: Nodes of w have reported stale writes for 15 minutes.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepersistentstalewrites
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadepersistentstalewrites
           - exp_labels: {job: x, severity: critical}
             exp_annotations:
               summary: Nodes of x have reported stale writes for 15 minutes.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepersistentstalewrites
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadepersistentstalewrites
 
   - name: PalisadeUnavailable
     interval: 1m
@@ -847,7 +847,7 @@ tests:
           - exp_labels: {job: w, instance: b, result: unavailable, severity: critical}
             exp_annotations:
               summary: Acquires on node b of w are failing with ErrUnavailable.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunavailable
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeunavailable
 
   - name: PalisadeOverQuota
     interval: 1m
@@ -865,7 +865,7 @@ tests:
           - exp_labels: {job: w, instance: a, result: over_quota, severity: warning}
             exp_annotations:
               summary: Acquires on node a of w were rejected because a quota or the limit of a policy was reached.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeoverquota
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeoverquota
 
   - name: a rolling restart fires no alerts
     interval: 1m

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Deletes the crashing pods of a release that you have undone. See "Undoing a release" in
-# docs/runbooks.md.
+# docs/runbooks/cluster.md.
 #
 #     sh deploy/delete-crashing-pods.sh statefulset/ledger [NAMESPACE]
 #

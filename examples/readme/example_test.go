@@ -12,8 +12,8 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// This file has the snippets of the README and of docs/concepts.md. The latter takes interfaces,
-// so that TestReadme_NeedsLockAndGuard can run it without its lock or its guard.
+// This file has the snippets of the README and of docs/start/concepts.md. The latter takes
+// interfaces, so that TestReadme_NeedsLockAndGuard can run it without its lock or its guard.
 
 type (
 	setFunc   = func(context.Context, *coordinator.LeaseSet) error

@@ -1,4 +1,4 @@
-// Readme is the program shown in docs/getting-started.md, which says how to run it.
+// Readme is the program shown in docs/start/getting-started.md, which says how to run it.
 package main
 
 import (

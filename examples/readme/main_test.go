@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestReadme_GuidesContainPrograms(t *testing.T) {
-	for file, page := range map[string]string{"main.go": "getting-started.md", "routing/main.go": "routing.md"} {
+	for file, page := range map[string]string{"main.go": "start/getting-started.md", "routing/main.go": "guides/routing.md"} {
 		source, err := os.ReadFile(file)
 		require.NoError(t, err)
 		guide, err := os.ReadFile("../../docs/" + page)

@@ -23,7 +23,7 @@ func TestReadme_ContainsSnippets(t *testing.T) {
 		require.NoError(t, err)
 		unindented += strings.ReplaceAll(string(source), "\n\t", "\n")
 	}
-	for file, count := range map[string]int{"README.md": 6, "docs/concepts.md": 1} {
+	for file, count := range map[string]int{"README.md": 6, "docs/start/concepts.md": 1} {
 		page, err := os.ReadFile("../../" + file)
 		require.NoError(t, err)
 		snippets := regexp.MustCompile("(?s)```go(\n.*?)```").FindAllStringSubmatch(string(page), -1)

@@ -55,7 +55,7 @@ const (
 	pruneAge    = 300 * time.Millisecond
 	maxPause    = 7 * time.Second
 
-	// maxSuccessorWait is what docs/fencing/sql.md promises.
+	// maxSuccessorWait is what docs/guides/sql.md promises.
 	maxSuccessorWait = 2 * idleTimeout
 )
 
@@ -108,7 +108,7 @@ func TestFenceTorture(t *testing.T) {
 	t.Run("MySQL", func(t *testing.T) {
 		config := newMySQLDatabase(t)
 		db := openDB(t, "mysql", config.FormatDSN())
-		config.Params = map[string]string{ // as in docs/fencing/sql.md, but shorter
+		config.Params = map[string]string{ // as in docs/guides/sql.md, but shorter
 			"wait_timeout":             fmt.Sprint(idleTimeout.Seconds()),
 			"innodb_lock_wait_timeout": fmt.Sprint(idleTimeout.Seconds() / 3),
 		}

@@ -11,10 +11,10 @@
 //	go run ./internal/mutation -list
 //	go run ./internal/mutation -with './coordinator/internal/testing/clustersim -time 30s' retire
 //
-// A mutant must break a guarantee of docs/guarantees.md, a promise of docs/security.md, a rule on
-// which one of them depends, or a checker that tests them. A bug that affects only wording,
-// metrics, logs, status, speed or efficiency gets an ordinary test and no mutant, because a mutant
-// must be edited whenever the code that it quotes changes.
+// A mutant must break a guarantee of docs/reference/guarantees.md, a promise of
+// docs/operations/security.md, a rule on which one of them depends, or a checker that tests them. A
+// bug that affects only wording, metrics, logs, status, speed or efficiency gets an ordinary test
+// and no mutant, because a mutant must be edited whenever the code that it quotes changes.
 //
 // The mutants of a package are in the file mutants.txt in its directory:
 //

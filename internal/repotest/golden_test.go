@@ -16,7 +16,7 @@ import (
 func TestGolden_FilesAreFrozen(t *testing.T) {
 	const (
 		list   = "testdata/golden.sha256"
-		advice = `see "Changing a format" in docs/compatibility.md`
+		advice = `see "Changing a format" in docs/internals/formats.md`
 	)
 	text, err := os.ReadFile(list)
 	require.NoError(t, err)

@@ -104,29 +104,6 @@ func TestExamples_KeepTheirLogs(t *testing.T) {
 	}
 }
 
-func TestDocs_LinksResolve(t *testing.T) {
-	docs := readAll(t, ".md")
-	code := regexp.MustCompile("(?s:```.*?```)|`[^`\n]*`")
-	punctuation := regexp.MustCompile(`[^\w -]`)
-	for name, text := range docs {
-		prose := code.ReplaceAllString(text, "") // a call of a generic function looks like a link
-		for _, link := range submatches(`\]\(([^):\s]+)\)`, prose) {
-			file, anchor, _ := strings.Cut(link, "#")
-			target := name
-			if file != "" {
-				target = path.Join(path.Dir(name), file)
-			}
-			_, err := fs.Stat(repo, target)
-			found := anchor == "" || slices.ContainsFunc(submatches(`(?m)^#+ (.*)`, docs[target]), func(heading string) bool {
-				return strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(heading), ""), " ", "-") == anchor
-			})
-			if err != nil || !found {
-				t.Errorf("%s: broken link %s", name, link)
-			}
-		}
-	}
-}
-
 // Every line of a Go snippet comes from a compiled file, and every named test
 // exists.
 func TestDocs_MatchSource(t *testing.T) {

@@ -21,5 +21,5 @@ func Golden(t testing.TB, name, text string) {
 		t.Fatalf("created %s; review it and run the test again", path)
 	}
 	require.NoError(t, err)
-	require.Equal(t, string(want), text, `the format in %s is frozen; see "Changing a format" in docs/compatibility.md`, path)
+	require.Equal(t, string(want), text, `the format in %s is frozen; see "Changing a format" in docs/internals/formats.md`, path)
 }

@@ -82,7 +82,7 @@ func TestProblem_StaleJSON(t *testing.T) {
 	require.NoError(t, json.NewDecoder(responseOf(p).Body).Decode(&fields))
 	require.Equal(t, map[string]any{
 		"type": ProblemBase + "stale-token", "title": "Stale fencing token", "status": 412.0,
-		"detail":   `token: stale: resource "r" rejected token 4503599627370497: highest accepted is 4503599627370499 (if the lease is still held, acquire it again; if this repeats, check that only one lock key protects the resource, in exclusive mode; see docs/fencing.md)`,
+		"detail":   `token: stale: resource "r" rejected token 4503599627370497: highest accepted is 4503599627370499 (if the lease is still held, acquire it again; if this repeats, check that only one lock key protects the resource, exclusively; see docs/guides/fencing.md)`,
 		"resource": "r", "given": "4503599627370497", "highest": "4503599627370499",
 	}, fields)
 }

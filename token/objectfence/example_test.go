@@ -45,7 +45,7 @@ func Example() {
 	// Output:
 	// 4 bytes, token 33, replayed false, error <nil>
 	// 8 bytes, token 34, replayed false, error <nil>
-	// , token 0, replayed false, error token: stale: resource "report" rejected token 33: highest accepted is 34 (if the lease is still held, acquire it again; if this repeats, check that only one lock key protects the resource, in exclusive mode; see docs/fencing.md)
+	// , token 0, replayed false, error token: stale: resource "report" rejected token 33: highest accepted is 34 (if the lease is still held, acquire it again; if this repeats, check that only one lock key protects the resource, exclusively; see docs/guides/fencing.md)
 	// 4 bytes, token 33, replayed true, error <nil>
 	// "one\ntwo\n", token 34, error <nil>
 }

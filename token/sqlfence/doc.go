@@ -43,7 +43,7 @@
 // A holder that pauses inside its transaction blocks the next holder until
 // PostgreSQL ends the session; see [Config.IdleTimeout]. That does not happen while the holder
 // sends data, as with COPY FROM. MySQL needs timeouts in the DSN. SQLite has a single write lock
-// per file and no such timeout. "Paused holders" in docs/fencing/sql.md has the settings.
+// per file and no such timeout. "Paused holders" in docs/guides/sql.md has the settings.
 //
 // On MySQL, a deadlock or DDL ends the transaction, and later statements commit
 // one by one without a fence. Stop at the first error, and do not run DDL.
@@ -60,6 +60,6 @@
 // modernc.org/sqlite and mattn/go-sqlite3. With other drivers nothing is retried,
 // and every failed commit returns [token.ErrUnknownOutcome].
 //
-// See docs/fencing/sql.md for a guide. Runnable examples are in the nested module
+// See docs/guides/sql.md for a guide. Runnable examples are in the nested module
 // drivertest, which keeps database drivers out of this module.
 package sqlfence

@@ -47,7 +47,7 @@ type Config struct {
 	// setting palisade.idle_timeout, in the connection string for example, overrides both.
 	//
 	// The resolution is one millisecond, and zero means DefaultIdleTimeout. It must be zero for
-	// other dialects; see docs/fencing/sql.md for MySQL.
+	// other dialects; see docs/guides/sql.md for MySQL.
 	IdleTimeout time.Duration
 }
 
@@ -147,7 +147,7 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // or panics, the transaction is rolled back. On PostgreSQL, it may select another schema with SET
 // LOCAL, if the search path still finds the guard's tables first. If it selects a role, it must
 // restore the previous one before it returns. On MySQL, it must not run USE. See "Several schemas"
-// and "Roles for end users" in docs/fencing/sql.md.
+// and "Roles for end users" in docs/guides/sql.md.
 //
 // Besides errors from fn, the database and ctx (including its cause), Do returns:
 //   - a [*token.StaleError] if the token is below the fence;

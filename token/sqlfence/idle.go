@@ -118,5 +118,5 @@ func withBlockedHint(err error) error {
 		return err
 	}
 	return fmt.Errorf(`%w (an open transaction of the previous holder, or another one of this lease, may be blocking this one; `+
-		`see "A new holder cannot write" in docs/runbooks.md)`, err)
+		`see "A new holder cannot write" in docs/runbooks/application.md)`, err)
 }

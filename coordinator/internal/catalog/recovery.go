@@ -448,7 +448,7 @@ func (d *Decider) diagnose(r Round, loss string) Diagnosis {
 	switch reason := r.manualReason(); {
 	case undecided && reason != "":
 		diagnosis.Effect = reason + ", so locks return only when a majority runs with its data, or after `palisadectl recover`"
-		diagnosis.NextStep = "someone must act, unless the members are restarting: start or reconnect them, or move their disks to other machines (see docs/runbooks.md); " +
+		diagnosis.NextStep = "someone must act, unless the members are restarting: start or reconnect them, or move their disks to other machines (see docs/runbooks/cluster.md); " +
 			"if their data is lost for good, make sure that their machines are off, and see `palisadectl help recover`"
 	case blocked:
 		diagnosis.Effect = fmt.Sprintf("locks have stopped, and the recovery is blocked; once it can begin, it takes at most about %v", remaining)

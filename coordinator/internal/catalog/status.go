@@ -233,7 +233,7 @@ func (c *Catalog) electionTimeoutWarnings(reports Reports) []Warning {
 }
 
 // StarvationRemedy says what to do about a process that is starved of CPU time.
-const StarvationRemedy = `run fewer goroutines that compute at once, or see "Starved processes" in docs/runbooks.md`
+const StarvationRemedy = `run fewer goroutines that compute at once, or see "Starved processes" in docs/runbooks/cluster.md`
 
 // starvationWarnings names the running members and spares that are starved of CPU time.
 func (c *Catalog) starvationWarnings(reports Reports) []Warning {

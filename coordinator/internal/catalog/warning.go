@@ -43,7 +43,7 @@ const (
 	WarnManualRecovery         = "manual_recovery"
 )
 
-// WarningKinds lists every kind of warning. docs/runbooks.md describes them.
+// WarningKinds lists every kind of warning. docs/runbooks/cluster.md describes them.
 var WarningKinds = []string{
 	WarnSecondCluster, WarnSharedZone, WarnMissingZone, WarnSettingNotApplied,
 	WarnSoleMember, WarnTooFewMembers, WarnLowDisk, WarnStarved,

@@ -10,7 +10,7 @@ import (
 )
 
 func TestWarningKinds_AreDocumented(t *testing.T) {
-	runbooks, err := os.ReadFile("../../../docs/runbooks.md")
+	runbooks, err := os.ReadFile("../../../docs/runbooks/cluster.md")
 	require.NoError(t, err)
 	for _, kind := range WarningKinds {
 		require.Contains(t, string(runbooks), "\n| `"+kind+"` |")

@@ -25,7 +25,7 @@ type Setting struct {
 	Variable string
 }
 
-// All lists every setting. docs/configuration.md describes them.
+// All lists every setting. docs/reference/configuration.md describes them.
 var All []Setting
 
 func define(field, variable string) Setting {

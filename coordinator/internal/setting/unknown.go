@@ -16,7 +16,7 @@ import (
 // value tells reliably what was meant.
 func (e *Env) CheckUnknownVariables() {
 	for _, name := range unknownVariables() {
-		e.Addf("%.64s is not a setting: correct its name (see docs/configuration.md), unset it, or give it another prefix", name)
+		e.Addf("%.64s is not a setting: correct its name (see docs/reference/configuration.md), unset it, or give it another prefix", name)
 	}
 }
 

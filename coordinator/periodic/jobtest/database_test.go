@@ -136,16 +136,16 @@ func TestPeriodic_MigrateNeedsItsColumns(t *testing.T) {
 	require.ErrorContains(t, periodic.Migrate(t.Context(), f.db, f.dialect), "started")
 }
 
-// changelogStatement returns the statement that follows a comment in the changelog.
-func changelogStatement(t *testing.T, comment string) string {
-	text, err := os.ReadFile("../../../CHANGELOG.md")
+// upgradeStatement returns the statement that follows a comment in the upgrade steps.
+func upgradeStatement(t *testing.T, comment string) string {
+	text, err := os.ReadFile("../../../docs/reference/upgrading.md")
 	require.NoError(t, err)
 	match := regexp.MustCompile(`-- ` + comment + `.*\n([^;]*);`).FindSubmatch(text)
 	require.NotNil(t, match, comment)
 	return string(match[1])
 }
 
-// The test follows the changelog's steps from the recipe that earlier versions had in their guide.
+// The test follows the upgrade steps from the recipe that earlier versions had in their guide.
 func TestPeriodic_MoveFromRecipe(t *testing.T) {
 	const (
 		createOld = `CREATE TABLE IF NOT EXISTS jobs (name VARCHAR(255) PRIMARY KEY, finished BIGINT NOT NULL)`
@@ -166,8 +166,8 @@ func TestPeriodic_MoveFromRecipe(t *testing.T) {
 				f.exec(t, `UPDATE jobs SET finished = $1`, test.finished)
 
 				require.NoError(t, periodic.Migrate(t.Context(), f.db, f.dialect))
-				f.exec(t, changelogStatement(t, "Stop the recipe"))
-				f.exec(t, changelogStatement(t, "Copy on "+f.dialect.String()))
+				f.exec(t, upgradeStatement(t, "Stop the recipe"))
+				f.exec(t, upgradeStatement(t, "Copy on "+f.dialect.String()))
 
 				// An old process restarts. It can neither read its row, nor advance it.
 				f.exec(t, createOld)

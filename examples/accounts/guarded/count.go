@@ -9,7 +9,8 @@ import (
 )
 
 // ChangeCount moves the accounts of the set with the given name from the database's count to
-// newCount. These are steps 2 to 4 of the guard's way to change the count, in docs/partitions.md.
+// newCount. These are steps 2 to 4 of the guard's way to change the count, in
+// docs/guides/partitions.md.
 //
 // Run must have been stopped in every process. ChangeCount blocks until the leases of any paused
 // process have expired. After an error, call it again before you start Run.

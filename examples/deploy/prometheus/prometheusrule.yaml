@@ -46,7 +46,7 @@ spec:
             severity: critical
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} stopped after a fatal error.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodestopped
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadenodestopped
 
         - alert: PalisadeStorageFailed
           expr: palisade_storage_failed == 1
@@ -54,7 +54,7 @@ spec:
             severity: critical
           annotations:
             summary: The storage of node {{ $labels.instance }} of {{ $labels.job }} has failed.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestoragefailed
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadestoragefailed
 
         # The cluster size is a node's number of peers plus one.
         - alert: PalisadeNodeMissing
@@ -64,7 +64,7 @@ spec:
             severity: warning
           annotations:
             summary: Only {{ $value }} members of {{ $labels.job }} are being scraped.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodemissing
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadenodemissing
 
         # Resolves after a day, so a decommissioned cluster does not alert forever.
         - alert: PalisadeClusterMissing
@@ -74,7 +74,7 @@ spec:
             severity: critical
           annotations:
             summary: All {{ $value }} nodes of {{ $labels.job }} have stopped reporting metrics.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeclustermissing
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeclustermissing
 
         - alert: PalisadeNoMetrics
           expr: absent(palisade_up)
@@ -83,7 +83,7 @@ spec:
             severity: critical
           annotations:
             summary: No Palisade metrics are being scraped.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenometrics
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadenometrics
 
         # Blocked acquires keep waiting, so they do not trigger PalisadeUnavailable.
         # The offset ignores processes that have just started.
@@ -94,7 +94,7 @@ spec:
             severity: critical
           annotations:
             summary: In {{ $labels.job }}, {{ $value }} processes cannot take locks.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocessunavailable
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeprocessunavailable
 
         # PalisadeProcessUnavailable covers a member that cannot take locks either.
         - alert: PalisadeMemberCatchingUp
@@ -104,7 +104,7 @@ spec:
             severity: critical
           annotations:
             summary: Process {{ $labels.instance }} has not been admitted, or has not caught up.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademembercatchingup
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisademembercatchingup
 
         # The delay allows a restarted replica to catch up.
         - alert: PalisadeMemberRelayed
@@ -114,7 +114,7 @@ spec:
             severity: warning
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} serves {{ $value }} groups through another member.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadememberrelayed
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadememberrelayed
 
         # Peers are checked every 10 s.
         - alert: PalisadePeerUnreachable
@@ -124,7 +124,7 @@ spec:
             severity: warning
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} cannot reach node {{ $labels.peer }}.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepeerunreachable
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadepeerunreachable
 
         # A replica stops serving new requests below 256 MiB and resumes at 320 MiB.
         # A value of 0 means unknown.
@@ -134,7 +134,7 @@ spec:
             severity: critical
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} has {{ $value | humanize1024 }}B of free disk space; its replicas stop serving new requests below 256 MiB.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadedisklow
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadedisklow
 
         - alert: PalisadeDiskFilling
           expr: predict_linear(palisade_disk_free_bytes[6h], 24 * 3600) < 256 * 2 ^ 20 and palisade_disk_free_bytes > 0
@@ -143,7 +143,7 @@ spec:
             severity: warning
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} is predicted to run out of disk space within a day.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadediskfilling
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadediskfilling
 
         # The library scales the rotation deadline to the certificate's lifetime.
         - alert: PalisadeCertificateExpiring
@@ -152,7 +152,7 @@ spec:
             severity: warning
           annotations:
             summary: A certificate or CA of {{ $labels.instance }} of {{ $labels.job }} is overdue for rotation.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecertificateexpiring
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadecertificateexpiring
 
         - alert: PalisadeCertificateNearlyExpired
           expr: |
@@ -162,7 +162,7 @@ spec:
             severity: critical
           annotations:
             summary: The certificate chain of {{ $labels.instance }} of {{ $labels.job }} has {{ $value | humanizeDuration }} left.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecertificatenearlyexpired
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadecertificatenearlyexpired
 
         - alert: PalisadeProcessPaused
           expr: instance:palisade_scheduling_delay_seconds:max1h > scalar(palisade:ttl_seconds) / 4
@@ -170,7 +170,7 @@ spec:
             severity: warning
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} paused for up to {{ $value | printf "%.3g" }} s, more than a quarter of the TTL.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocesspaused
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeprocesspaused
 
         - alert: PalisadeProcessStarved
           expr: histogram_quantile(0.8, rate(palisade_scheduling_delay_seconds_bucket[2m])) > 0.2
@@ -178,7 +178,7 @@ spec:
             severity: warning
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} is starved of CPU time; its goroutines wait about {{ $value | printf "%.1f" }} s to run.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocessstarved
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeprocessstarved
 
         - alert: PalisadeReplicaStalled
           expr: changes(palisade_group_applied_index[5m]) == 0 and on (job, group) max by (job, group) (changes(palisade_group_applied_index[5m])) > 0
@@ -187,7 +187,7 @@ spec:
             severity: warning
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} has stopped applying entries in group {{ $labels.group }}.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadereplicastalled
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadereplicastalled
 
         - alert: PalisadeEventsDropped
           expr: increase(palisade_dropped_events_total[10m]) > 0
@@ -195,7 +195,7 @@ spec:
             severity: warning
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} dropped events, so its metrics undercount.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeeventsdropped
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeeventsdropped
 
     - name: palisade-groups
       rules:
@@ -207,7 +207,7 @@ spec:
             severity: critical
           annotations:
             summary: Group {{ $labels.group }} of {{ $labels.job }} has no leader.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenoleader
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadenoleader
 
         - alert: PalisadeNodeWithoutLeader
           expr: palisade_group_has_leader == 0 and on (job, group) max by (job, group) (palisade_group_has_leader) == 1
@@ -216,7 +216,7 @@ spec:
             severity: warning
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} has lost contact with the leader of group {{ $labels.group }}.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodewithoutleader
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadenodewithoutleader
 
         # The threshold allows for a rolling restart of three nodes.
         - alert: PalisadeFrequentElections
@@ -225,7 +225,7 @@ spec:
             severity: warning
           annotations:
             summary: Cluster {{ $labels.job }} had {{ $value | printf "%.0f" }} elections per group in the last hour.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadefrequentelections
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadefrequentelections
 
         - alert: PalisadeCommitsSlow
           expr: instance:palisade_commit_duration_seconds:p99_10m > scalar(palisade:attempt_timeout_seconds) / 2
@@ -234,7 +234,7 @@ spec:
             severity: warning
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} has a p99 commit latency of {{ $value | printf "%.3g" }} s, more than half the proposal timeout.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecommitsslow
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadecommitsslow
 
         # One election causes a single failure, which does not trigger this alert.
         - alert: PalisadeRenewalsFailing
@@ -244,7 +244,7 @@ spec:
             severity: warning
           annotations:
             summary: Renewals keep failing on node {{ $labels.instance }} of {{ $labels.job }}.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisaderenewalsfailing
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisaderenewalsfailing
 
     - name: palisade-membership
       rules:
@@ -255,7 +255,7 @@ spec:
             severity: warning
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} has lost its data and has not been replaced.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadememberneedsreplacement
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadememberneedsreplacement
 
         # Uses the view of the best-connected member, and ignores single-member clusters.
         - alert: PalisadeNoSpareVoters
@@ -265,7 +265,7 @@ spec:
             severity: warning
           annotations:
             summary: In {{ $labels.job }}, {{ $value }} groups will lose their quorum if another voter fails.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenosparevoters
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadenosparevoters
 
         # The warning lasts at least a minute, except in a process that joins the other cluster.
         - alert: PalisadeSecondCluster
@@ -275,7 +275,7 @@ spec:
             severity: critical
           annotations:
             summary: Another cluster has the same name as {{ $labels.job }}, so a key can have two holders.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadesecondcluster
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadesecondcluster
 
         # The members take up to three minutes to warn, so this fires within five of the cause.
         - alert: PalisadeAtRisk
@@ -285,7 +285,7 @@ spec:
             severity: warning
           annotations:
             summary: Cluster {{ $labels.job }} has the warning {{ $labels.kind }}; palisadectl status says what its next failure would cost.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeatrisk
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeatrisk
 
         - alert: PalisadeMembershipChangeBlocked
           expr: min by (job) (palisade_membership_blocked_steps) > 0
@@ -294,7 +294,7 @@ spec:
             severity: warning
           annotations:
             summary: A membership change in {{ $labels.job }} has {{ $value }} blocked steps.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademembershipchangeblocked
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisademembershipchangeblocked
 
     - name: palisade-leases
       rules:
@@ -304,7 +304,7 @@ spec:
             severity: warning
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} lost leases that were not renewed in time ({{ $labels.reason }}).
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeleaselost
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeleaselost
 
         - alert: PalisadeUnexpectedLeaseLoss
           expr: increase(palisade_leases_lost_total{reason=~"stopped|unknown"}[10m]) > 0
@@ -312,7 +312,7 @@ spec:
             severity: critical
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} lost leases unexpectedly ({{ $labels.reason }}).
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunexpectedleaseloss
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeunexpectedleaseloss
 
         # Validity ends at 0.9 TTL, and the key can be granted again 0.1 TTL later.
         - alert: PalisadeLateRelease
@@ -321,7 +321,7 @@ spec:
             severity: warning
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} released a lease up to {{ $value | printf "%.3g" }} s after losing it.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadelaterelease
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadelaterelease
 
         - alert: PalisadeStaleWrites
           expr: |
@@ -331,7 +331,7 @@ spec:
             severity: warning
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} reported writes with stale fencing tokens.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestalewrites
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadestalewrites
 
         # The candidates of an election fail in turn, so each process may report only rarely.
         - alert: PalisadePersistentStaleWrites
@@ -343,7 +343,7 @@ spec:
             severity: critical
           annotations:
             summary: Nodes of {{ $labels.job }} have reported stale writes for 15 minutes.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepersistentstalewrites
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadepersistentstalewrites
 
         # A move or a crash leaves a partition idle for seconds.
         - alert: PalisadePartitionsIdle
@@ -353,7 +353,7 @@ spec:
             severity: critical
           annotations:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} is not working on {{ $value }} of its partitions.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepartitionsidle
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadepartitionsidle
 
         # A period counts as overdue while it runs, so the limit must exceed your longest run.
         - alert: PalisadeJobOverdue
@@ -362,7 +362,7 @@ spec:
             severity: warning
           annotations:
             summary: A periodic job of {{ $labels.job }} has an unfinished period that ended {{ $value | humanizeDuration }} ago.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadejoboverdue
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadejoboverdue
 
     - name: palisade-acquires
       rules:
@@ -374,7 +374,7 @@ spec:
             severity: critical
           annotations:
             summary: Acquires on node {{ $labels.instance }} of {{ $labels.job }} are failing with ErrUnavailable.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunavailable
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeunavailable
 
         - alert: PalisadeOverQuota
           expr: increase(palisade_acquire_duration_seconds_count{result="over_quota"}[10m]) > 0
@@ -382,4 +382,4 @@ spec:
             severity: warning
           annotations:
             summary: Acquires on node {{ $labels.instance }} of {{ $labels.job }} were rejected because a quota or the limit of a policy was reached.
-            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeoverquota
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeoverquota

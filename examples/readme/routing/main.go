@@ -1,5 +1,5 @@
-// Command routing is the program of docs/routing.md. It makes one deposit, and then serves its
-// share of the accounts until it is stopped.
+// Command routing is the program of docs/guides/routing.md. It makes one deposit, and then serves
+// its share of the accounts until it is stopped.
 package main
 
 import (

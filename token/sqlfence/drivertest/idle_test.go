@@ -274,7 +274,7 @@ func TestBlockedSuccessor_ErrorNamesPreviousHolder(t *testing.T) {
 			require.Equal(t, f.dialect == sqlfence.MySQL, f.dialect.Retryable(atRow), "%v", atRow)
 			for _, err := range []error{atFence, atRow} {
 				require.ErrorContains(t, err, "previous holder")
-				require.ErrorContains(t, err, "docs/runbooks.md")
+				require.ErrorContains(t, err, "docs/runbooks/application.md")
 			}
 		})
 	}

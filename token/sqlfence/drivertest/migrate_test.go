@@ -83,7 +83,7 @@ func TestMigrate_CompletesPartialSchema(t *testing.T) {
 	})
 }
 
-// These grants are the ones listed in docs/fencing/sql.md.
+// These grants are the ones listed in docs/guides/sql.md.
 func TestGuard_MinimalPrivileges(t *testing.T) {
 	c := inOwnSchema(t, postgresConfig(t))
 	owner := connectTo(c)(t)

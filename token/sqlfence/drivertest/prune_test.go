@@ -75,7 +75,8 @@ func (f fixture) prunePrefix(t *testing.T, prefix string) int {
 	return int(deleted)
 }
 
-// The leader follows docs/fencing.md: it calls Accept once, and then does not write for weeks.
+// The leader follows docs/guides/fencing.md: it calls Accept once, and then does not write for
+// weeks.
 func TestPruneFences_KeepsIdleLeaderOutsidePrefix(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
 		f := newFixture(t, tgt, sqlfence.Config{})

@@ -36,7 +36,7 @@ func TestGuard_ResetFence(t *testing.T) {
 	})
 }
 
-// These are the statements in docs/fencing.md, for programs that have no Guard.
+// These are the statements in docs/runbooks/application.md, for programs that have no Guard.
 func TestResetStatements(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
 		ctx := t.Context()

@@ -30,7 +30,7 @@ const (
 // each session also gets a grace period of TTL/2 from the promotion.
 //
 // If elections followed each other within that period, each would extend a dead holder's
-// lease again. The cap of renewed+2*TTL prevents that (G6 in docs/guarantees.md).
+// lease again. The cap of renewed+2*TTL prevents that (G6 in docs/reference/guarantees.md).
 //
 // Only the last promotion needs to be stored, because its grace period ends after those of
 // all earlier ones, and the cap does not depend on it.

@@ -23,7 +23,8 @@ import (
 // So A compares each Replicate message and snapshot with its committed entries. If they differ, it
 // ignores the sender, even after a restart, and reports the conflict. An operator must then recover
 // the cluster. If a snapshot has replaced an entry, only the entry's term remains to compare, and A
-// misses a conflict between entries of the same term. docs/guarantees.md states that limit.
+// misses a conflict between entries of the same term. docs/reference/guarantees.md states that
+// limit.
 //
 // No replica gives up its data, because both sides see the same evidence. A may still consider
 // itself the leader, so that C finds the same conflict in A's messages. Nor can a quorum decide. A

@@ -10,7 +10,7 @@
 // to package leadership.
 //
 // The transport inspects, edits, drops and forges some Raft messages. All of those rules
-// are in messages.go. docs/dragonboat.md explains them and the other workarounds.
+// are in messages.go. docs/internals/dragonboat.md explains them and the other workarounds.
 //
 // # Terms
 //

@@ -192,7 +192,8 @@ func resetIfRedirected() {
 //  4. The standard logger locks its mutex and calls the handler, which calls the standard logger.
 //     The program hangs at its first message.
 //
-// docs/operations.md therefore asks programs to set other handlers in main, which runs later.
+// docs/operations/operations.md therefore asks programs to set other handlers in main, which runs
+// later.
 func resetStandardLogger() {
 	log.SetOutput(os.Stderr)
 	if log.Flags() == 0 { // as Dragonboat left them

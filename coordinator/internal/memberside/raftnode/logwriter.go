@@ -27,7 +27,7 @@ const (
 //  4. The acknowledgment waits until the leader has synced later entries.
 //
 // logTail and messageRules.clampAcknowledgment keep an entry from being acknowledged or applied
-// before it is synced. docs/dragonboat.md lists all the rules.
+// before it is synced. docs/internals/dragonboat.md lists all the rules.
 type logWriter struct {
 	timedLog
 	rules *messageRules

@@ -30,7 +30,7 @@ import (
 // entry or make replicas diverge. The other rules keep a group available, or keep Dragonboat from
 // panicking.
 //
-// docs/dragonboat.md gives the failing history and the test of each rule.
+// docs/internals/dragonboat.md gives the failing history and the test of each rule.
 
 // messageRules applies the rules to the messages of one node. It is safe for concurrent use.
 type messageRules struct {

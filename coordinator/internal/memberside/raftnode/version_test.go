@@ -11,7 +11,7 @@ import (
 func TestDragonboat_RequiredVersionIsAudited(t *testing.T) {
 	goMod, err := os.ReadFile("../../../../go.mod")
 	require.NoError(t, err)
-	require.Contains(t, string(goMod), dragonboatPath+" "+auditedDragonboat, `see "Upgrading Dragonboat" in docs/dragonboat.md`)
+	require.Contains(t, string(goMod), dragonboatPath+" "+auditedDragonboat, `see "Upgrading Dragonboat" in docs/internals/dragonboat.md`)
 }
 
 func TestDragonboat_LinkedVersion(t *testing.T) {

@@ -25,7 +25,7 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// The limits in docs/clients.md.
+// The limits in docs/guides/clients.md.
 const (
 	documentedBytes     = 128 << 20
 	documentedConnBytes = 128 << 10

@@ -107,7 +107,7 @@
 // Throughout, testcluster.Monitor checks the messages between replicas against the safety
 // properties of Raft, and that no vote, acknowledgment, commit or apply precedes its sync. At the
 // end, the history must pass history.Check. Labels such as G12 refer to the guarantees in
-// docs/guarantees.md.
+// docs/reference/guarantees.md.
 //
 // Start reading at simulate and run.round in run_test.go.
 //

@@ -210,9 +210,9 @@ func (r *run) splitHistory() {
 	r.reached.add("data loss: split history", 1)
 }
 
-// missedConflict returns the groups in which third has met the limit that docs/guarantees.md states
-// under "After a loss of data". copiedGroups and lostGroups are the groups at the start and at the
-// end of the lost history.
+// missedConflict returns the groups in which third has met the limit that
+// docs/reference/guarantees.md states under "After a loss of data". copiedGroups and lostGroups are
+// the groups at the start and at the end of the lost history.
 //
 //  1. The stale member leads a group. When it stops, the other two elect a leader for term 22, and
 //     commit entries 7 to 9.
@@ -244,9 +244,9 @@ func (r *run) missedConflict(third *node, copiedGroups, lostGroups []coordinator
 	return missed
 }
 
-// replaceDiverged gives third an empty disk, as docs/guarantees.md advises after a missed conflict,
-// and returns the new node. That discards third's replicas of all groups, and would hide a
-// difference in a group that is not among missed. So it first checks those groups.
+// replaceDiverged gives third an empty disk, as docs/reference/guarantees.md advises after a missed
+// conflict, and returns the new node. That discards third's replicas of all groups, and would hide
+// a difference in a group that is not among missed. So it first checks those groups.
 func (r *run) replaceDiverged(third *node, missed []int) *node {
 	r.logf("  %v could compare only terms in groups %v", third, missed)
 	require.NoError(r.t, third.process.Coordinator.Status().Err, "the process on %v", third)

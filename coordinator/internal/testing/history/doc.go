@@ -17,7 +17,7 @@
 //
 // # Checked properties
 //
-// The labels G1, G2 and so on refer to docs/guarantees.md.
+// The labels G1, G2 and so on refer to docs/reference/guarantees.md.
 //
 //   - A key has one exclusive holder, or only shared holders, or semaphore holders
 //     whose permits fit in the capacity of the newest (G1).
