@@ -2,29 +2,30 @@ package partition
 
 import (
 	jsonv1 "encoding/json"
+	"encoding/json/jsontext"
 	"encoding/json/v2"
 	"errors"
 	"fmt"
-	"slices"
+	"math"
+	"reflect"
+	"strconv"
 	"strings"
-
-	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/callstream"
-	"github.com/palisade-go/palisade/token"
 )
 
-const (
-	// MaxCallBytes is the maximum length of the JSON of a call's argument, and of its result.
-	MaxCallBytes = 1 << 20
-	// maxErrorBytes is the length at which the text of an error is cut.
-	maxErrorBytes = 4 << 10
-)
+// MaxCallBytes is the maximum length of the JSON of a call's argument, and of its result.
+const MaxCallBytes = 1 << 20
 
 // jsonOptions are part of the wire format.
 var jsonOptions = json.JoinOptions(
 	jsonv1.FormatDurationAsNano(true),
+	jsonv1.OmitEmptyWithLegacySemantics(true), // otherwise a pointer to "" would arrive as nil
 	json.FormatNilSliceAsNull(true),
 	json.FormatNilMapAsNull(true),
+	json.WithMarshalers(json.JoinMarshalers(
+		json.MarshalToFunc(refuseOpaqueMessage),
+		json.MarshalToFunc(writeExactDigits),
+	)),
+	json.WithUnmarshalers(json.UnmarshalFromFunc(refuseRounding)),
 )
 
 // encode returns the JSON of an argument or a result.
@@ -45,93 +46,67 @@ func decode[T any](data []byte) (T, error) {
 	return value, nil
 }
 
-// failf returns an answer that has a status and a formatted text.
-func failf(status callstream.Status, format string, args ...any) callstream.Answer {
-	text := fmt.Sprintf(format, args...)
-	if len(text) > maxErrorBytes {
-		text = strings.ToValidUTF8(text[:maxErrorBytes], "") + "..."
+// useDefault, as the result of the following functions, makes package json treat a value as usual.
+var useDefault = errors.ErrUnsupported
+
+// refuseOpaqueMessage fails for a protobuf message of the Opaque API, whose fields would all arrive
+// as zero. Its generated code marks it with a tag, which a struct that embeds it has too.
+func refuseOpaqueMessage(_ *jsontext.Encoder, message interface{ ProtoMessage() }) error {
+	switch message.(type) {
+	case json.Marshaler, json.MarshalerTo:
+		return useDefault
 	}
-	return callstream.Answer{Status: status, Text: text}
+	t := reflect.TypeOf(message).Elem() // package json always passes a pointer
+	if t.Kind() != reflect.Struct {
+		return useDefault
+	}
+	state, _ := t.FieldByName("state")
+	if !strings.HasPrefix(state.Tag.Get("protogen"), "opaque") {
+		return useDefault
+	}
+	return errors.New("a protobuf message of the Opaque API has no exported fields: send the result of proto.Marshal")
 }
 
-// tokenErrors are known to every Service. Their texts are part of the wire format.
-var tokenErrors = []error{
-	token.ErrInvalid, token.ErrStale, token.ErrIdempotencyKeyReused, token.ErrExhausted, token.ErrFenceChanged,
-}
+// maxExactInteger is the magnitude up to which a float64 can hold every integer.
+const maxExactInteger = 1 << 53
 
-// knownErrors holds the errors of handlers that a caller recognizes, by their texts.
-type knownErrors map[string]error
-
-func newKnownErrors(configured []error) (knownErrors, error) {
-	known := knownErrors{}
-	for _, err := range slices.Concat(tokenErrors, configured) {
-		if err == nil {
-			return nil, invalidf("Errors contains nil")
-		}
-		if errors.Is(err, ErrNotRun) || errors.Is(err, ErrNoOwner) || errors.Is(err, ErrNotOwner) {
-			return nil, invalidf("Errors contains %q, which would report a call that has run as one that has not: remove it", err)
-		}
-		if other := known[err.Error()]; other != nil && !errors.Is(err, other) {
-			return nil, invalidf("Errors has two errors with the text %q: change one of them", err)
-		}
-		known[err.Error()] = err
+// refuseRounding fails if an integer is decoded into an interface, which makes it a float64, and
+// that would change its value. target is a pointer.
+func refuseRounding(decoder *jsontext.Decoder, target any) error {
+	if decoder.PeekKind() != jsontext.KindNumber {
+		return useDefault
 	}
-	return known, nil
-}
-
-// answerOf returns the answer to a call whose handler has returned err.
-func (k knownErrors) answerOf(err error) callstream.Answer {
-	status := callstream.StatusUnknown
-	if isUnchanged(err) && !errors.Is(err, token.ErrUnknownOutcome) {
-		status = callstream.StatusUnchanged
+	value := reflect.ValueOf(target).Elem()
+	if value.Kind() != reflect.Interface || value.NumMethod() > 0 {
+		return useDefault
 	}
-	answer := failf(status, "%v", err)
-	for text, target := range k {
-		if errors.Is(err, target) {
-			answer.Matches = append(answer.Matches, text)
-		}
-	}
-	return answer
-}
-
-// notRunReasons has the statuses with which a call has not run, except StatusNotOwner.
-var notRunReasons = map[callstream.Status]error{
-	callstream.StatusOverloaded: coordinator.ErrLimitExceeded,
-	callstream.StatusDenied:     coordinator.ErrPermissionDenied,
-	callstream.StatusNoMethod:   errors.ErrUnsupported,
-	callstream.StatusInvalid:    coordinator.ErrInvalid,
-}
-
-// errorOf returns the error of a call that has got answer.
-func (k knownErrors) errorOf(answer callstream.Answer) error {
-	if answer.Status == callstream.StatusOK {
-		return nil
-	}
-	if reason := notRunReasons[answer.Status]; reason != nil {
-		return notRun(fmt.Errorf("%w: %s", reason, answer.Text))
-	}
-	err := &ownerError{text: answer.Text}
-	for _, text := range answer.Matches {
-		if target := k[text]; target != nil {
-			err.matches = append(err.matches, target)
-		}
-	}
-	if answer.Status == callstream.StatusUnchanged {
+	raw, err := decoder.ReadValue()
+	if err != nil {
 		return err
 	}
-	return unknownf("%w", err)
+	digits := string(raw)
+	number, err := strconv.ParseFloat(digits, 64)
+	if err != nil {
+		return err
+	}
+	isLargeInteger := math.Abs(number) >= maxExactInteger && !strings.ContainsAny(digits, ".eE")
+	if isLargeInteger && digits != exactDigits(number) {
+		return errors.New("a large integer would be rounded in a value of type any: give it an integer type")
+	}
+	value.Set(reflect.ValueOf(number))
+	return nil
 }
 
-// An ownerError is an error of the owner, as the caller sees it.
-type ownerError struct {
-	text    string
-	matches []error
+// writeExactDigits writes a large float64 in an interface with all its digits. Package json would
+// write only those that identify it, and then zeros, which refuseRounding takes for another integer.
+func writeExactDigits(encoder *jsontext.Encoder, value *any) error {
+	const firstWithExponent = 1e21 // in the output of package json
+	number, _ := (*value).(float64)
+	magnitude := math.Abs(number)
+	if magnitude > maxExactInteger && magnitude < firstWithExponent {
+		return encoder.WriteValue(jsontext.Value(exactDigits(number)))
+	}
+	return useDefault
 }
 
-func (e *ownerError) Error() string { return e.text }
-
-// Is reports the matches. They are not wrapped, so that errors.As cannot find a value whose fields
-// are not those of the handler's error.
-func (e *ownerError) Is(target error) bool {
-	return slices.ContainsFunc(e.matches, func(match error) bool { return errors.Is(match, target) })
-}
+func exactDigits(integer float64) string { return strconv.FormatFloat(integer, 'f', 0, 64) }
