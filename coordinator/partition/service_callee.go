@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"runtime/debug"
 	"slices"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/callstream"
 	"github.com/palisade-go/palisade/transport"
@@ -28,6 +29,7 @@ type encodedHandler[S any] func(ctx context.Context, state S, r *callstream.Requ
 func encodeHandler[S, In, Out any](handler func(context.Context, S, string, In) (Out, error), known knownErrors) encodedHandler[S] {
 	return func(ctx context.Context, state S, r *callstream.Request) (callstream.Answer, error) {
 		in, err := decode[In](r.Argument)
+		r.Argument = nil // the bound on memory has room for only one copy
 		if err != nil {
 			refusal := failf(callstream.StatusInvalid, "the owner cannot decode the argument of %q: %v", r.Method, err)
 			return refusal, Unchanged(errBadArgument)
@@ -83,7 +85,7 @@ func deniedf(format string, args ...any) error {
 }
 
 // Run implements callstream.Handler.
-func (c *callee[S]) Run(r *callstream.Request) (answer callstream.Answer) {
+func (c *callee[S]) Run(r callstream.Accepted) (answer callstream.Answer) {
 	p := c.set.Of(r.Key)
 	s := c.router.servers[p].Load()
 	if s == nil {
@@ -106,16 +108,19 @@ func (c *callee[S]) Run(r *callstream.Request) (answer callstream.Answer) {
 	return c.runInTurn(s, handler, r)
 }
 
+// Overloaded implements callstream.Handler.
+func (c *callee[S]) Overloaded(callstream.Accepted, error) {}
+
 var notServed = callstream.Answer{Status: callstream.StatusNotOwner, Text: "the process does not serve the partition"}
 
 // runInTurn waits for the turn of the request's key, and runs handler.
 //
 // Suppose that a call could wait until its deadline. Under overload, each call would then start
 // just before its caller gives up, so all would be written, and none answered.
-func (c *callee[S]) runInTurn(s *server[S], handler encodedHandler[S], r *callstream.Request) callstream.Answer {
+func (c *callee[S]) runInTurn(s *server[S], handler encodedHandler[S], r callstream.Accepted) callstream.Answer {
 	limit := c.maxWait
-	if r.TimeLeft > 0 {
-		limit = min(limit, r.TimeLeft/2)
+	if deadline := r.Deadline(); !deadline.IsZero() {
+		limit = min(limit, max(time.Until(deadline), 0)/2)
 	}
 	waiting, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
@@ -124,7 +129,7 @@ func (c *callee[S]) runInTurn(s *server[S], handler encodedHandler[S], r *callst
 	hasRun := false
 	err := s.do(waiting, r.Key, func(ctx context.Context, state S) (err error) {
 		hasRun = true
-		answer, err = handler(ctx, state, r)
+		answer, err = handler(ctx, state, r.Request)
 		return err
 	})
 	switch {

@@ -45,8 +45,9 @@ var ErrNotRun = errors.New("partition: the call did not run")
 //
 // ErrNotRun comes with its reason, which errors.Is finds too:
 //   - [ErrNoOwner] and the context's error: no owner has accepted the call in time.
-//   - [coordinator.ErrLimitExceeded]: the call has waited too long for its key, [MaxWaitingCalls]
-//     are waiting for it, or the unfinished calls of either process take 256 MiB.
+//   - [coordinator.ErrLimitExceeded]: the call has waited too long for its key or for a processor,
+//     [MaxWaitingCalls] are waiting for the key, or the unfinished calls of either process take
+//     256 MiB.
 //   - [coordinator.ErrPermissionDenied]: this client may not call; see [ServiceConfig.Clients].
 //   - [errors.ErrUnsupported]: the owner has no handler for the method.
 //   - [coordinator.ErrInvalid]: the argument cannot be encoded or decoded, or exceeds

@@ -28,15 +28,23 @@
 // A stream also breaks when a certificate expires. Before that, the dialer opens another one, and
 // retires the first.
 //
+// # Overload
+//
+// Only a few calls start in each round of Go's scheduler, so that a flood cannot delay the renewal
+// of the process's leases. A call that has not started in half of its time is refused. See
+// [Hub.awaitProcessor].
+//
+// On a stream, messages of similar size share a queue, and the queues take turns. So large calls
+// cannot stall the small ones. A message is dropped once its caller has given up. See [queue.take].
+//
 // # Memory
 //
 // A process has one budget for the calls that it makes, and one for the calls that it has accepted
-// and their answers. A call that does not fit is refused. Large requests cannot use the last
-// quarter of a budget, and small messages overtake large ones on a stream. So large calls cannot
-// stall the small ones.
+// and their answers. A call that does not fit is refused. Large requests cannot use the last eighth
+// of a budget, which keeps room for small ones.
 //
 // The size of an answer is known only once its call has run. If it does not fit then, the outcome
-// is unknown. So answers can use the last quarter, or the requests that wait for one key would cost
+// is unknown. So answers can use the last eighth, or the requests that wait for one key would cost
 // all other keys their answers. A stream that has a backlog of large answers cannot use it, or one
 // slow caller would do the same.
 package callstream

@@ -39,16 +39,19 @@ const (
 var (
 	target = Target{Service: "bank", Node: 1, Address: ownerAddress}
 	large  = make([]byte, largeBytes)
+	medium = large[:20_000]
 )
 
 // A pair is a caller and an owner. The owner's handler sleeps for the duration that a request has
-// as its key. Its result is large for the method "large", and otherwise the argument.
+// as its key. Its result is large for the method "large", medium for "medium", empty for "sink",
+// and otherwise the argument.
 type pair struct {
 	*testing.T
 	network       *memnet.Network
 	owner, caller *Hub
 	withdraw      func()
 	runs          atomic.Int64
+	overloads     atomic.Int64
 	denied        atomic.Bool
 }
 
@@ -94,15 +97,22 @@ func (p *pair) Admit(transport.Identity) error {
 	return nil
 }
 
-func (p *pair) Run(r *Request) Answer {
+func (p *pair) Run(r Accepted) Answer {
 	p.runs.Add(1)
 	duration, _ := time.ParseDuration(r.Key)
 	time.Sleep(duration)
-	if r.Method == "large" {
+	switch r.Method {
+	case "large":
 		return Answer{Status: StatusOK, Result: large}
+	case "medium":
+		return Answer{Status: StatusOK, Result: medium}
+	case "sink":
+		return Answer{Status: StatusOK}
 	}
 	return Answer{Status: StatusOK, Result: r.Argument}
 }
+
+func (p *pair) Overloaded(Accepted, error) { p.overloads.Add(1) }
 
 // call returns the answer to a request. If there is none, that has StatusUnknown and the error's
 // text.
@@ -226,69 +236,6 @@ func TestCall_WaitsBrieflyForDial(t *testing.T) {
 		began := time.Now()
 		require.Equal(p, refusal(errDialing), p.call(p.Context(), Request{}))
 		require.Equal(p, dialWait, time.Since(began))
-	})
-}
-
-func TestCall_SmallOvertakesLarge(t *testing.T) {
-	const calls = 10
-	for name, request := range map[string]Request{"requests": {Method: "large", Argument: large}, "answers": {Method: "large"}} {
-		t.Run(name, func(t *testing.T) {
-			runPair(t, func(p *pair) {
-				p.requireServed()
-				if request.Argument != nil {
-					p.network.Limit(callerAddress, ownerAddress, largeBytes)
-				} else {
-					p.network.Limit(ownerAddress, callerAddress, largeBytes)
-				}
-				wait := p.start(p.Context(), calls, request)
-				began := time.Now()
-				p.requireServed()
-				require.Less(p, time.Since(began), 2*time.Second, "the call has waited for more than one large message")
-				require.Equal(p, map[Status]int{StatusOK: calls}, wait())
-			})
-		})
-	}
-}
-
-// fillBudget leaves the owner room for the given number of large messages, until free is called.
-func (p *pair) fillBudget(room int) (free func()) {
-	filler := int64(largeBudgetBytes - room*(largeBytes+2*overheadBytes))
-	p.owner.accepted.used.Add(filler)
-	return func() { p.owner.accepted.used.Add(-filler) }
-}
-
-func TestServe_MemoryOfRequestsIsBounded(t *testing.T) {
-	runPair(t, func(p *pair) {
-		defer p.fillBudget(2)()
-		wait := p.start(p.Context(), 5, Request{Key: "1s", Argument: large})
-		local, err := p.owner.Call(p.Context(), target, Request{Argument: large})
-		require.NoError(p, err)
-		require.Equal(p, StatusOverloaded, local.Status)
-		p.requireServed()
-		require.Equal(p, map[Status]int{StatusOK: 2, StatusOverloaded: 3}, wait())
-		require.EqualValues(p, 3, p.runs.Load())
-	})
-}
-
-func TestServe_MemoryOfAnswersIsBounded(t *testing.T) {
-	runPair(t, func(p *pair) {
-		p.requireServed()
-		defer p.fillBudget(0)()
-		p.network.BlackHole(ownerAddress, callerAddress)
-		p.start(p.Context(), 1, Request{Method: "large"}) // its answer blocks the writer
-		var waits []func() map[Status]int
-		for range maxBacklog + 1 {
-			waits = append(waits, p.start(p.Context(), 1, Request{Method: "large"}))
-		}
-		other, err := p.owner.Call(p.Context(), target, Request{Method: "large"})
-		require.NoError(p, err)
-		require.Equal(p, StatusOK, other.Status, "another caller has lost its answer")
-
-		p.network.HealAll()
-		for _, wait := range waits[:maxBacklog] {
-			require.Equal(p, map[Status]int{StatusOK: 1}, wait())
-		}
-		require.Equal(p, map[Status]int{StatusUnknown: 1}, waits[maxBacklog]())
 	})
 }
 

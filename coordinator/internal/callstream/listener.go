@@ -1,14 +1,11 @@
 package callstream
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"sync"
 	"time"
-
-	"github.com/fxamacker/cbor/v2"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/netstream"
@@ -33,7 +30,10 @@ type Handler interface {
 	Admit(peer transport.Identity) error
 	// Run runs a call on a goroutine of its own, and returns the answer. It may call
 	// runtime.Goexit.
-	Run(*Request) Answer
+	Run(Accepted) Answer
+	// Overloaded reports a call that the Hub has refused for lack of memory or of a processor. It
+	// must not block.
+	Overloaded(r Accepted, cause error)
 }
 
 // A service is the state of one call of Offer.
@@ -177,79 +177,4 @@ func (h *Hub) serveStream(s *service, stream *netstream.Stream) {
 		// the stream is not read, and the dialer cannot cause further refusals.
 		return c.send(refusals)
 	})
-}
-
-// start runs a request on a new goroutine, which passes the reply to respond. It returns ErrFull if
-// the request does not fit into the budget.
-func (h *Hub) start(s *service, r *Request, respond func(*reply)) error {
-	size := r.size()
-	if !h.accepted.take(size) {
-		return ErrFull
-	}
-	go func() {
-		growStack(0)
-		a := &reply{budget: &h.accepted, reserved: size}
-		a.Answer = Answer{Status: StatusUnknown, Text: "the handler has called runtime.Goexit"}
-		defer func() {
-			a.ID = r.ID
-			respond(a)
-		}()
-		a.Answer = s.Run(r)
-	}()
-	return nil
-}
-
-// growStack makes a new goroutine's stack large enough for a typical call, while that is cheap.
-// Otherwise the runtime copies it twice from within the decoder, which takes a tenth of a short
-// call's time. The index keeps the compiler from removing the array.
-//
-//go:noinline
-func growStack(index int) byte {
-	var frame [4 << 10]byte
-	return frame[index]
-}
-
-// A reply is an answer that waits to be sent.
-type reply struct {
-	Answer
-	budget   *budget // nil if the reply has no reservation
-	reserved int     // the size that was passed to budget.take
-}
-
-// fit reserves memory for a large answer that goes to c, which is nil for a local call. A small
-// answer needs no more than its request has. If the answer cannot be sent, fit replaces it.
-func (a *reply) fit(c *conn) {
-	size := a.size()
-	if size > maxMessageBytes || len(a.Matches) > maxMatches {
-		a.lose("its answer is too large to be sent")
-		return
-	}
-	if size <= max(smallBytes, a.reserved) {
-		return
-	}
-	limit := int64(BudgetBytes)
-	if c != nil && c.isBehind() {
-		limit = largeBudgetBytes
-	}
-	if !a.budget.takeUpTo(limit, size) {
-		a.lose("the owner has no memory left for its answer")
-		return
-	}
-	a.budget.release(a.reserved)
-	a.reserved = size
-}
-
-func (a *reply) lose(reason string) {
-	a.Answer = Answer{ID: a.ID, Status: StatusUnknown, Text: "the call has run, but " + reason}
-}
-
-func (a *reply) encode(frame *bytes.Buffer) {
-	_ = cbor.MarshalToBuffer(&a.Answer, frame) // cannot fail for this type
-	a.discard()
-}
-
-func (a *reply) discard() {
-	if a.budget != nil {
-		a.budget.release(a.reserved)
-	}
 }

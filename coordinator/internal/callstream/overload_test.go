@@ -1,0 +1,199 @@
+package callstream
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+// limitLink limits the direction in which r or its answer is large.
+func (p *pair) limitLink(r Request, bytesPerSecond int) {
+	if r.Argument != nil {
+		p.network.Limit(callerAddress, ownerAddress, bytesPerSecond)
+	} else {
+		p.network.Limit(ownerAddress, callerAddress, bytesPerSecond)
+	}
+}
+
+func TestCall_SmallerOvertakesLarge(t *testing.T) {
+	const (
+		calls          = 10
+		bytesPerSecond = 100_000_000 / 8
+	)
+	for name, request := range map[string]Request{"requests": {Method: "sink", Argument: large}, "answers": {Method: "large"}} {
+		t.Run(name, func(t *testing.T) {
+			runPair(t, func(p *pair) {
+				p.requireServed()
+				p.limitLink(request, bytesPerSecond)
+				for _, size := range []int{0, 5_000, 50_000, 200_000} {
+					wait := p.start(p.Context(), calls, request)
+					began := time.Now()
+					require.Equal(p, StatusOK, p.call(p.Context(), Request{Argument: large[:size]}).Status)
+					require.Less(p, time.Since(began), 200*time.Millisecond, "a call of %d bytes", size)
+					require.Equal(p, map[Status]int{StatusOK: calls}, wait())
+				}
+			})
+		})
+	}
+}
+
+// The link carries 50 messages a second, and gets 60.
+func TestCall_FullLinkCarriesUsefulMessages(t *testing.T) {
+	const (
+		calls   = 900
+		timeout = time.Second
+	)
+	for name, request := range map[string]Request{"requests": {Method: "sink", Argument: medium}, "answers": {Method: "medium"}} {
+		t.Run(name, func(t *testing.T) {
+			runPair(t, func(p *pair) {
+				p.requireServed()
+				p.limitLink(request, 50*len(medium))
+				// The first calls build up the backlog, and do not count.
+				var running sync.WaitGroup
+				var succeeded atomic.Int64
+				for i := range 2 * calls {
+					running.Go(func() {
+						ctx, cancel := context.WithTimeout(p.Context(), timeout)
+						defer cancel()
+						if p.call(ctx, request).Status == StatusOK && i >= calls {
+							succeeded.Add(1)
+						}
+					})
+					time.Sleep(time.Second / 60)
+				}
+				running.Wait()
+				p.Logf("%d of %d calls succeeded", succeeded.Load(), calls)
+				require.GreaterOrEqual(p, succeeded.Load(), int64(650))
+			})
+		})
+	}
+}
+
+// occupyStarts imitates a process whose processors are busy with a flood, until free is called.
+func (p *pair) occupyStarts() (free func()) {
+	slots := cap(p.owner.starts)
+	p.start(p.Context(), slots, Request{Key: "30m"})
+	for range slots {
+		p.owner.starts <- struct{}{}
+	}
+	p.runs.Store(0)
+	return func() {
+		for range slots {
+			<-p.owner.starts
+		}
+	}
+}
+
+func TestStart_RefusesCallAfterHalfOfItsTime(t *testing.T) {
+	const timeout = 10 * time.Second
+	runPair(t, func(p *pair) {
+		free := p.occupyStarts()
+		patient := p.start(p.Context(), 1, Request{})
+		for _, from := range []*Hub{p.caller, p.owner} {
+			ctx, cancel := context.WithTimeout(p.Context(), timeout)
+			defer cancel()
+			began := time.Now()
+			answer, err := from.Call(ctx, target, Request{})
+			require.NoError(p, err)
+			require.Equal(p, StatusOverloaded, answer.Status)
+			require.Equal(p, timeout/2, time.Since(began))
+		}
+		require.EqualValues(p, 2, p.overloads.Load())
+
+		free()
+		require.Equal(p, map[Status]int{StatusOK: 1}, patient())
+		synctest.Wait()
+		require.EqualValues(p, 1, p.runs.Load(), "a refused call has run")
+	})
+}
+
+// The costs are those that were measured for calls of a Service.
+func TestServe_CountsWhatCallsCost(t *testing.T) {
+	const limitBytes = 300 << 20
+	for _, test := range []struct {
+		argument  []byte
+		costBytes int
+	}{
+		{costBytes: 11 << 10},
+		{argument: large, costBytes: 2 * largeBytes},
+	} {
+		var accepted budget
+		r := &Request{Argument: test.argument}
+		calls := 0
+		for accepted.take(acceptedCost(r), limitFor(r)) {
+			calls++
+		}
+		require.LessOrEqual(t, calls*test.costBytes, limitBytes, "%d calls of %d bytes fit", calls, r.size())
+	}
+}
+
+// A limit on the running handlers, or a smaller budget, would refuse some of these calls.
+func TestServe_AcceptsHealthyLoads(t *testing.T) {
+	testutil.Integration(t)
+	for name, test := range map[string]struct {
+		calls   int
+		request Request
+	}{
+		"small calls":     {20_000, Request{Key: "1s"}},
+		"large arguments": {100, Request{Key: "1s", Argument: large}},
+		"large results":   {100, Request{Key: "1s", Method: "large"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runPair(t, func(p *pair) {
+				ctx, cancel := context.WithTimeout(p.Context(), 2*time.Second)
+				defer cancel()
+				require.Equal(p, map[Status]int{StatusOK: test.calls}, p.start(ctx, test.calls, test.request)())
+			})
+		})
+	}
+}
+
+// fillBudget leaves the owner room for the given number of large messages, until free is called.
+func (p *pair) fillBudget(room int) (free func()) {
+	filler := int64(largeBudgetBytes - room*acceptedCost(&Request{Key: "1s", Argument: large}))
+	p.owner.accepted.used.Add(filler)
+	return func() { p.owner.accepted.used.Add(-filler) }
+}
+
+func TestServe_MemoryOfRequestsIsBounded(t *testing.T) {
+	runPair(t, func(p *pair) {
+		defer p.fillBudget(2)()
+		wait := p.start(p.Context(), 5, Request{Key: "1s", Argument: large})
+		local, err := p.owner.Call(p.Context(), target, Request{Argument: large})
+		require.NoError(p, err)
+		require.Equal(p, StatusOverloaded, local.Status)
+		p.requireServed()
+		require.Equal(p, map[Status]int{StatusOK: 2, StatusOverloaded: 3}, wait())
+		require.EqualValues(p, 3, p.runs.Load())
+		require.EqualValues(p, 4, p.overloads.Load())
+	})
+}
+
+func TestServe_MemoryOfAnswersIsBounded(t *testing.T) {
+	runPair(t, func(p *pair) {
+		p.requireServed()
+		defer p.fillBudget(0)()
+		p.network.BlackHole(ownerAddress, callerAddress)
+		p.start(p.Context(), 1, Request{Method: "large"}) // its answer blocks the writer
+		var waits []func() map[Status]int
+		for range maxBacklog + 1 {
+			waits = append(waits, p.start(p.Context(), 1, Request{Method: "large"}))
+		}
+		other, err := p.owner.Call(p.Context(), target, Request{Method: "large"})
+		require.NoError(p, err)
+		require.Equal(p, StatusOK, other.Status, "another caller has lost its answer")
+
+		p.network.HealAll()
+		for _, wait := range waits[:maxBacklog] {
+			require.Equal(p, map[Status]int{StatusOK: 1}, wait())
+		}
+		require.Equal(p, map[Status]int{StatusUnknown: 1}, waits[maxBacklog]())
+	})
+}
