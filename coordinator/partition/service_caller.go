@@ -129,6 +129,8 @@ func (s *Service[S]) route(ctx context.Context, request callstream.Request) ([]b
 		return nil, notRun(coordinator.ErrClosed)
 	}
 
+	// The call can still run after its caller has given up, and has reused the memory of the key.
+	request.Key = strings.Clone(request.Key)
 	c := &serviceCall[S]{Service: s, request: request}
 	err := s.router.route(ctx, request.Key, c)
 	switch {
