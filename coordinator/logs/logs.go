@@ -56,12 +56,15 @@ const DefaultLinesPerMinute = 60
 type Options struct {
 	// NormalizeKey, if non-nil, maps each key to the value to log, for example
 	// "order/4711" to "order/{id}". Error text that could contain keys is then
-	// omitted. Request IDs, and the reason in the record "lock revoked", are logged unchanged.
+	// omitted, and "(withheld)" stands for an error of which nothing remains. That includes the
+	// causes of failed jobs and routed calls. Request IDs, and the reason in the record "lock
+	// revoked", are logged unchanged.
 	//
 	// NormalizeKey also applies to the records that the Coordinator writes to its own Logger, and
-	// package metrics publishes its results as the labels of elections. For that, put the result of
-	// New into Observers without wrapping it. If several observers have a NormalizeKey, the
-	// Coordinator uses the first.
+	// package metrics publishes its results as the labels of elections and jobs. For that, put the
+	// result of New into Observers without wrapping it. If several observers have a NormalizeKey,
+	// the Coordinator uses the first. To label the metrics without hiding anything in the log, use
+	// metrics.WithKeyLabel instead.
 	//
 	// NormalizeKey must be safe for concurrent use.
 	NormalizeKey func(key string) string
@@ -296,6 +299,9 @@ var sentinels = []error{
 	token.ErrStale, context.DeadlineExceeded, context.Canceled,
 }
 
+// withheld is logged in place of an error of which no part may be shown.
+const withheld = "(withheld)"
+
 // redactError returns the parts of err that cannot contain keys: sentinel errors,
 // peer rejections, disk space errors and the fence that rejected a token. The result may be empty.
 func redactError(err error) string {
@@ -313,6 +319,9 @@ func redactError(err error) string {
 	}
 	if stale, ok := errors.AsType[*token.StaleError](err); ok {
 		parts = append(parts, fmt.Sprintf("highest accepted is %v", stale.Highest))
+	}
+	if len(parts) == 0 {
+		return withheld
 	}
 	return strings.Join(parts, "; ")
 }

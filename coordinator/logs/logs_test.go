@@ -194,6 +194,8 @@ func TestNormalizeKey_KeepsErrorCause(t *testing.T) {
 	space := &protocol.DiskSpaceError{Dir: "dir"}
 	o.Observe(&coordinator.StateEvent{RequestMeta: request, To: coordinator.StateFailed, Result: coordinator.ResultUnavailable, Err: fmt.Errorf("order/4711: %w", space)})
 	require.Contains(t, lines.String(), space.Error())
+	o.Observe(&coordinator.StateEvent{RequestMeta: request, To: coordinator.StateFailed, Result: coordinator.ResultOther, Err: errors.New("order/4711")})
+	require.Contains(t, lines.String(), "=(withheld)")
 	require.NotContains(t, lines.String(), "4711")
 }
 

@@ -115,7 +115,7 @@ func TestMetrics_ServiceCalls(t *testing.T) {
 			"partition_call_duration_seconds 0 not_run": 1, "partition_call_duration_seconds (other) not_run": methods - 255,
 			"partition_calls_total forwarded": methods + 3,
 		})
-		require.Subset(t, scrape(t, members[1]), map[string]float64{"partition_calls_total local": 3})
+		require.Subset(t, scrape(t, members[1]), map[string]float64{"partition_calls_total local": 3, "partition_handler_duration_seconds do": 3})
 	})
 }
 
@@ -247,6 +247,21 @@ var idleCases = map[string]idleCase{
 	}},
 	"rare routed calls fail": {start: func(t *testing.T) *metrics.Metrics {
 		return routeCalls(t, 64, 1000, 3*time.Second, func(context.Context, int) error { return io.EOF })
+	}},
+	"stuck call prevents a reload": {fires: true, start: func(t *testing.T) *metrics.Metrics {
+		return routeCalls(t, 1, 1000, time.Second, func(_ context.Context, n int) error {
+			if n == 0 {
+				<-t.Context().Done()
+			}
+			return io.EOF
+		})
+	}},
+	"stuck work prevents a move": {fires: true, start: func(t *testing.T) *metrics.Metrics {
+		c := locktest.New(t, 1)
+		runSet(t, c, 2, func(context.Context, int, *coordinator.Lease) error { return untilCanceled(t.Context(), 0, nil) })
+		time.Sleep(time.Second)
+		m, _ := runSet(t, c, 2, untilCanceled)
+		return m
 	}},
 	"full quota": {fires: true, start: func(t *testing.T) *metrics.Metrics {
 		small := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.ClientLimits.MaxBytes = 1 << 20 })

@@ -15,7 +15,7 @@
 // The dashboard shows keys, request IDs and the names of their holders, so by default it serves
 // nobody. To admit callers, set Authorize in [Options.Dashboard], for example to
 // [dashboard.LocalOnly]. It does not apply to the probes and metrics. Those contain no keys, unless
-// NormalizeKey in [Options.Logs] labels the elections.
+// [Options.Metrics], or NormalizeKey in [Options.Logs], labels the elections and jobs.
 package observe
 
 import (
@@ -46,6 +46,9 @@ type Options struct {
 
 	// Logs configures the log of lock events.
 	Logs logs.Options
+
+	// Metrics configures the metrics, for example with [metrics.WithKeyLabel].
+	Metrics []metrics.Option
 
 	// Ready is the application's own condition of readiness. If it is not nil, /readyz calls it on
 	// each request for which [coordinator.Coordinator.Ready] succeeds, and fails with its error.
@@ -99,7 +102,7 @@ type Handler struct {
 // Install starts no goroutine, and uses Prometheus's default registry only if that is
 // Options.Registry.
 func Install(observers *[]coordinator.Observer, o Options) *Handler {
-	m := metrics.New()
+	m := metrics.New(o.Metrics...)
 	d := dashboard.New(o.Dashboard)
 	h := &Handler{
 		metrics:   m,

@@ -25,6 +25,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/coordinator/observe"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
@@ -250,6 +251,24 @@ func TestInstall_NoRecordBypassesNormalizeKey(t *testing.T) {
 func leadUntilDone(ctx context.Context, _ *coordinator.Lease) error {
 	<-ctx.Done()
 	return nil
+}
+
+func TestInstall_KeyLabelHidesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var h *observe.Handler
+		var log testutil.Buffer
+		options := observe.Options{Metrics: []metrics.Option{metrics.WithKeyLabel(strings.ToUpper), nil}}
+		cluster := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
+			h = observe.Install(&cfg.Observers, options)
+			cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		}))
+		c := cluster.Node(1).Coordinator()
+		go func() { _ = election.New(c, "scheduler").Run(t.Context(), "", leadUntilDone) }()
+		c.Logger().Error("failed", "key", "billing", "cause", errors.New("no such table"))
+		time.Sleep(time.Second)
+		require.Contains(t, body(h, "/metrics"), "\npalisade_election_leading{key=\"SCHEDULER\"} 1\n")
+		require.Contains(t, log.String(), `key=billing cause="no such table"`)
+	})
 }
 
 func TestInstall_ShowsTerms(t *testing.T) {

@@ -32,9 +32,9 @@ const watchTrial = time.Second
 //   - If work returns before that, even with nil, Run logs an error and starts a term with a new
 //     token. The delay grows from 50 milliseconds to 5 seconds. Run logs about 10 such errors a
 //     minute at most. A process that cannot work at all keeps its share, so it should cancel ctx.
-//   - If work has not returned 5 seconds after the cancellation, Run logs a warning. The term keeps
-//     its lease. If that is lost or revoked, the partition starts again beside the old term, in any
-//     process.
+//   - If work has not returned 5 seconds after the cancellation, Run logs a warning, and repeats
+//     it every 30 seconds. The term keeps its lease. If that is lost or revoked, the partition
+//     starts again beside the old term, in any process.
 //   - If work panics, any lock-delay applies, and the panic ends the program.
 //   - If ctx is done, or the Coordinator starts to shut down, Run cancels every term. When all
 //     have ended, it returns the context's error or [coordinator.ErrClosed]. Shutdown waits
@@ -55,6 +55,14 @@ const watchTrial = time.Second
 //   - [ErrCountMismatch]: a process that was there earlier has another count.
 //   - [coordinator.ErrPermissionDenied]: the client's policy does not allow the keys or an option.
 func (s *Set) Run(ctx context.Context, value string, work func(ctx context.Context, p int, lease *coordinator.Lease) error) error {
+	return s.runExplained(ctx, value, work, func(*term) {})
+}
+
+type workFunc = func(ctx context.Context, p int, lease *coordinator.Lease) error
+
+// runExplained implements Run. It calls explainStuck after each warning that a term's work has not
+// returned.
+func (s *Set) runExplained(ctx context.Context, value string, work workFunc, explainStuck func(*term)) error {
 	if err := s.validate(); err != nil {
 		return err
 	}
@@ -69,6 +77,7 @@ func (s *Set) Run(ctx context.Context, value string, work func(ctx context.Conte
 		Set:           s,
 		id:            bridge.RunID{Name: s.name, Value: strings.Clone(value)},
 		work:          work,
+		explainStuck:  explainStuck,
 		process:       bridge.AdminOf(s.c),
 		rosterOpts:    append(slices.Clip(opts), coordinator.WithShared()),
 		partitionOpts: append(slices.Clip(opts), coordinator.WithSingleHolder()),
@@ -97,7 +106,8 @@ func (s *Set) Run(ctx context.Context, value string, work func(ctx context.Conte
 type runner struct {
 	*Set
 	id            bridge.RunID
-	work          func(context.Context, int, *coordinator.Lease) error
+	work          workFunc
+	explainStuck  func(*term)
 	process       bridge.Admin
 	rosterOpts    []coordinator.AcquireOption
 	partitionOpts []coordinator.AcquireOption

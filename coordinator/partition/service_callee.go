@@ -109,7 +109,16 @@ func (c *callee[S]) Run(r callstream.Accepted) (answer callstream.Answer) {
 }
 
 // Overloaded implements callstream.Handler.
-func (c *callee[S]) Overloaded(callstream.Accepted, error) {}
+func (c *callee[S]) Overloaded(r callstream.Accepted, cause error) {
+	c.log.logRefusal(r, cause.Error())
+}
+
+// refuse logs a call that cannot get its key's turn, and returns its answer.
+func (c *callee[S]) refuse(r callstream.Accepted, format string, args ...any) callstream.Answer {
+	answer := failf(callstream.StatusOverloaded, format, args...)
+	c.log.logRefusal(r, answer.Text)
+	return answer
+}
 
 var notServed = callstream.Answer{Status: callstream.StatusNotOwner, Text: "the process does not serve the partition"}
 
@@ -129,6 +138,11 @@ func (c *callee[S]) runInTurn(s *server[S], handler encodedHandler[S], r callstr
 	hasRun := false
 	err := s.do(waiting, r.Key, func(ctx context.Context, state S) (err error) {
 		hasRun = true
+		c.log.begin(s.term, r)
+		defer func() {
+			began := c.log.end(s.term, r)
+			s.counters.ObserveHandler(r.Method, began)
+		}()
 		answer, err = handler(ctx, state, r.Request)
 		return err
 	})
@@ -136,9 +150,9 @@ func (c *callee[S]) runInTurn(s *server[S], handler encodedHandler[S], r callstr
 	case !hasRun && errors.Is(err, ErrNotOwner):
 		return notServed
 	case !hasRun && errors.Is(err, errTooManyCalls):
-		return failf(callstream.StatusOverloaded, "%d calls are waiting for the key: try again later", MaxWaitingCalls)
+		return c.refuse(r, "%d calls are waiting for the key: try again later", MaxWaitingCalls)
 	case !hasRun:
-		return failf(callstream.StatusOverloaded, "the key's earlier calls have not finished within %v: try again later", limit)
+		return c.refuse(r, "the key's earlier calls have not finished within %v: try again later", limit)
 	case errors.Is(err, errLeaseEnded): // even a refusal may come from outdated memory
 		lost := failf(callstream.StatusUnknown, "%v", err)
 		lost.Matches = answer.Matches

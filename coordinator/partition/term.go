@@ -33,6 +33,7 @@ type term struct {
 	loaded    time.Time   // when that was; set before any routed call starts
 	succeeded atomic.Bool // a routed call has returned nil
 	failure   atomic.Pointer[callFailure]
+	handlers  runningCalls // of a Service
 }
 
 // A callFailure is the first failure of a routed call since a load.
@@ -72,8 +73,13 @@ func (t *term) err() error {
 	return nil
 }
 
-// stopTimeout is how long work may take to return after a cancellation, before a warning is logged.
-const stopTimeout = 5 * time.Second
+const (
+	// stopTimeout is how long work may take to return after a cancellation, before a warning is
+	// logged.
+	stopTimeout = 5 * time.Second
+	// stuckInterval is how often that warning is repeated.
+	stuckInterval = 30 * time.Second
+)
 
 var errReturnedEarly = errors.New("work returned nil before its context was canceled")
 
@@ -103,13 +109,7 @@ func (r *runner) runTerm(c *claim, lease *coordinator.Lease, trial time.Duration
 
 	working, finish := context.WithCancel(context.Background())
 	defer finish()
-	stopWatching := context.AfterFunc(ctx, func() {
-		if wait.Sleep(working, stopTimeout) {
-			r.warnings.log("the work on a partition has not returned, although its context is canceled",
-				"key", lease.Key(), "partition", c.partition, "waited", stopTimeout)
-			c.stop(nil) // if the lease is lost, the partition must not wait for this term
-		}
-	})
+	stopWatching := context.AfterFunc(ctx, func() { r.watchStop(working, c, t, lease) })
 	defer stopWatching()
 
 	returned := false
@@ -123,6 +123,18 @@ func (r *runner) runTerm(c *claim, lease *coordinator.Lease, trial time.Duration
 	returned = true
 	r.report(c, t, lease, err)
 	return t
+}
+
+// watchStop warns about a canceled term whose work does not return, until working is done. It does
+// not release the lease, because the work may still rely on it.
+func (r *runner) watchStop(working context.Context, c *claim, t *term, lease *coordinator.Lease) {
+	canceled := time.Now()
+	for delay := stopTimeout; wait.Sleep(working, delay); delay = stuckInterval {
+		r.warnings.log("the work on a partition has not returned, although its context is canceled",
+			"key", lease.Key(), "partition", c.partition, "token", lease.Token(), "held", lease.Held(), "waited", time.Since(canceled))
+		r.explainStuck(t)
+		c.stop(nil) // if the lease is lost, the partition must not wait for this term
+	}
 }
 
 // report logs and counts the failure of a term whose work has returned err, if it has failed.
@@ -213,6 +225,15 @@ func (r *registry) remove(lease *coordinator.Lease) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.terms, leaseID{lease.Key(), lease.Token()})
+}
+
+// each calls visit for every running term. visit must not block, nor use the registry.
+func (r *registry) each(visit func(*term)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, t := range r.terms {
+		visit(t)
+	}
 }
 
 // find returns the running term that has the given lease, or nil.

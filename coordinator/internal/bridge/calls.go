@@ -31,21 +31,31 @@ const (
 	CallUnknown   CallOutcome = "unknown"
 )
 
-// A CallObserver records a call that this process has made. It must not block.
-type CallObserver func(method string, outcome CallOutcome, took time.Duration)
+// A CallObserver records the calls of the process's Services. Its functions must not block.
+type CallObserver struct {
+	Called  func(method string, outcome CallOutcome, took time.Duration) // in the caller
+	Handled func(method string, took time.Duration)                      // in the owner
+}
 
-// AddCallObserver passes all later calls to observe.
-func (p *Partitions) AddCallObserver(observe CallObserver) {
+// AddCallObserver passes all later calls to observer.
+func (p *Partitions) AddCallObserver(observer CallObserver) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	observers := append(slices.Clip(p.loadObservers()), observe)
+	observers := append(slices.Clip(p.loadObservers()), observer)
 	p.observers.Store(&observers)
 }
 
 // ObserveCall passes a call that has just ended to the observers.
 func (p *Partitions) ObserveCall(method string, outcome CallOutcome, began time.Time) {
-	for _, observe := range p.loadObservers() {
-		observe(method, outcome, time.Since(began))
+	for _, observer := range p.loadObservers() {
+		observer.Called(method, outcome, time.Since(began))
+	}
+}
+
+// ObserveHandler passes a handler that has just returned to the observers.
+func (p *Partitions) ObserveHandler(method string, began time.Time) {
+	for _, observer := range p.loadObservers() {
+		observer.Handled(method, time.Since(began))
 	}
 }
 

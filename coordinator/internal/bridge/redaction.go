@@ -27,7 +27,7 @@ func (r *Redaction) Record(record slog.Record) slog.Record {
 	}
 	redacted := slog.NewRecord(record.Time, record.Level, record.Message, record.PC)
 	for attr := range record.Attrs {
-		if attr.Key == keyAttr {
+		if isKey(attr) {
 			attr.Value = slog.StringValue(r.NormalizeKey(attr.Value.String()))
 		} else if err, ok := attr.Value.Any().(error); ok {
 			attr.Value = slog.StringValue(r.ErrorText(err))
@@ -39,9 +39,15 @@ func (r *Redaction) Record(record slog.Record) slog.Record {
 
 const keyAttr = "key"
 
+// PartitionKeyAttr is treated like the attribute "key". It has the lock key of a partition, in a
+// record whose "key" is that of a routed call.
+const PartitionKeyAttr = "partition_key"
+
+func isKey(attr slog.Attr) bool { return attr.Key == keyAttr || attr.Key == PartitionKeyAttr }
+
 func hasKey(record slog.Record) bool {
 	for attr := range record.Attrs {
-		if attr.Key == keyAttr {
+		if isKey(attr) {
 			return true
 		}
 	}
