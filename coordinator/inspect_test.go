@@ -56,7 +56,7 @@ func TestLookupRequest(t *testing.T) {
 	})
 }
 
-// acquireAndLookUp follows "When an acquire fails" in docs/guides/locks.md.
+// acquireAndLookUp follows "When an acquire fails" in docs/reference/locks.md.
 func acquireAndLookUp(ctx context.Context, c *coordinator.Coordinator, logger *slog.Logger) (*coordinator.Lease, error) {
 	const key = "order/4711"
 	id := rand.Text() // from crypto/rand

@@ -45,7 +45,7 @@ const (
 // answer but commit nothing. Time alone never suffices: a process is not ready while its own
 // seeds, certificate or network may be what keeps it from the cluster, so the rollout of such a
 // mistake stops. A few mistakes, such as a wrong port, look exactly like an outage and do not stop
-// their rollout; see "Mistakes that do not stop a rollout" in docs/operations/operations.md.
+// their rollout; see "Mistakes that do not stop a rollout" in docs/reference/clusters.md.
 //
 // Until the process is ready, the error says what it waits for. Afterwards Ready fails only
 // with [ErrClosed], once the process begins to stop. Unlike [Coordinator.Available], it thus keeps

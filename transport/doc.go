@@ -37,5 +37,6 @@
 // The process loads them within 15 seconds, and needs no restart. If they are invalid, it logs a
 // warning and keeps the previous ones. It also warns before a certificate expires; see [Expiry].
 //
-// See docs/operations/security.md for what each role may do, and for the steps of a CA rotation.
+// See docs/operations/security.md for what each role may do. "Withdrawing a certificate" in
+// docs/runbooks/cluster.md has the steps of a CA rotation.
 package transport

@@ -228,7 +228,7 @@ type Config struct {
 // members. Zero fields select the defaults.
 //
 // With the defaults, clients can make a member use about 900 MiB. "Memory" in
-// docs/guides/clients.md has the formula, and explains how to set GOMEMLIMIT.
+// docs/reference/clusters.md has the formula, and explains how to set GOMEMLIMIT.
 type ClientLimits struct {
 	// MaxConnections limits the client connections of this member. Each client makes
 	// at most one to each member. Clients of one tenant can together use at most half of the

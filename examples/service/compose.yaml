@@ -81,7 +81,7 @@ services:
       PALISADE_SEEDS: *seeds
       PALISADE_CERT: /var/lib/ledger/certs/member.pem
       PALISADE_KEY: /var/lib/ledger/certs/member.key
-      GOMEMLIMIT: 900MiB # see "Memory" in docs/guides/clients.md
+      GOMEMLIMIT: 900MiB # see "Memory" in docs/reference/clusters.md
     ports:
       - 127.0.0.1::8000
       - 127.0.0.1::8080

@@ -266,7 +266,7 @@ func TestCredentials_KeepsWorkingOnes(t *testing.T) {
 	}
 }
 
-// The steps are those of "Withdrawing a certificate" in docs/operations/security.md.
+// The steps are those of "Withdrawing a certificate" in docs/runbooks/cluster.md.
 func TestCredentials_ChangeOfCA(t *testing.T) {
 	files := tlstest.NewCA(t).Issue(t, t.TempDir(), memberSpec)
 	next := tlstest.NewCA(t).Issue(t, t.TempDir(), memberSpec)

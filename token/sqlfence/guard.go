@@ -147,7 +147,7 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // or panics, the transaction is rolled back. On PostgreSQL, it may select another schema with SET
 // LOCAL, if the search path still finds the guard's tables first. If it selects a role, it must
 // restore the previous one before it returns. On MySQL, it must not run USE. See "Several schemas"
-// and "Roles for end users" in docs/guides/sql.md.
+// and "Roles for end users" in docs/reference/guards.md.
 //
 // Besides errors from fn, the database and ctx (including its cause), Do returns:
 //   - a [*token.StaleError] if the token is below the fence;

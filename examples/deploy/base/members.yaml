@@ -83,7 +83,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
-            # For the default client limits; see "Memory" in docs/guides/clients.md. Add what your application needs.
+            # For the default client limits; see "Memory" in docs/reference/clusters.md. Add what your application needs.
             - name: GOMEMLIMIT
               value: 900MiB
             # Makes examples/service show its dashboard to kubectl port-forward. Remove it if the pod

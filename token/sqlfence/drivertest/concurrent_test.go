@@ -127,8 +127,8 @@ func TestDoConcurrent_NestedDoesNotWaitForSuccessor(t *testing.T) {
 	})
 }
 
-// A conflict makes the outer function run twice. Only an idempotency key, which docs/guides/sql.md
-// therefore asks for, keeps the inner transaction from committing twice.
+// A conflict makes the outer function run twice. Only an idempotency key, which
+// docs/reference/guards.md therefore asks for, keeps the inner transaction from committing twice.
 func TestDoConcurrent_NestedCommitsOnce(t *testing.T) {
 	conflicts := map[sqlfence.Dialect]string{
 		sqlfence.PostgreSQL: `DO 'BEGIN RAISE serialization_failure; END'`,

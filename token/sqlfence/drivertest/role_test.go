@@ -9,7 +9,7 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// These tests follow "Roles for end users" in docs/guides/sql.md.
+// These tests follow "Roles for end users" in docs/reference/guards.md.
 
 // createRole creates a role that is dropped when the test ends.
 func (f fixture) createRole(t *testing.T, suffix string) string {

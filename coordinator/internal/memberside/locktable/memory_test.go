@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	heapPerCountedByte = 1.7 // as in docs/guides/clients.md
+	heapPerCountedByte = 1.7 // as in docs/reference/clusters.md
 	heapPerSession     = 2 << 10
 )
 

@@ -23,7 +23,7 @@ import (
 // So A compares each Replicate message and snapshot with its committed entries. If they differ, it
 // ignores the sender, even after a restart, and reports the conflict. An operator must then recover
 // the cluster. If a snapshot has replaced an entry, only the entry's term remains to compare, and A
-// misses a conflict between entries of the same term. docs/reference/guarantees.md states that
+// misses a conflict between entries of the same term. docs/reference/clusters.md states that
 // limit.
 //
 // No replica gives up its data, because both sides see the same evidence. A may still consider

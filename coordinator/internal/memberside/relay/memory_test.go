@@ -25,7 +25,7 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// The limits in docs/guides/clients.md.
+// The limits in docs/reference/clusters.md.
 const (
 	documentedBytes     = 128 << 20
 	documentedConnBytes = 128 << 10

@@ -211,7 +211,7 @@ func (r *run) splitHistory() {
 }
 
 // missedConflict returns the groups in which third has met the limit that
-// docs/reference/guarantees.md states under "After a loss of data". copiedGroups and lostGroups are
+// docs/reference/clusters.md states under "Conflicting logs". copiedGroups and lostGroups are
 // the groups at the start and at the end of the lost history.
 //
 //  1. The stale member leads a group. When it stops, the other two elect a leader for term 22, and
@@ -244,7 +244,7 @@ func (r *run) missedConflict(third *node, copiedGroups, lostGroups []coordinator
 	return missed
 }
 
-// replaceDiverged gives third an empty disk, as docs/reference/guarantees.md advises after a missed
+// replaceDiverged gives third an empty disk, as docs/reference/clusters.md advises after a missed
 // conflict, and returns the new node. That discards third's replicas of all groups, and would hide
 // a difference in a group that is not among missed. So it first checks those groups.
 func (r *run) replaceDiverged(third *node, missed []int) *node {
