@@ -43,6 +43,7 @@ func (c *Coordinator) Run(ctx context.Context, work func(context.Context, *Coord
 	defer cancel()
 	stopWatching := context.AfterFunc(ctx, c.beginHandover)
 	defer stopWatching()
+	context.AfterFunc(working, func() { c.cancelWorking(context.Cause(working)) })
 
 	workErr := work(working, c)
 	if isCancellation(working, workErr) {
