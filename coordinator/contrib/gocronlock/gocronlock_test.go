@@ -3,6 +3,9 @@ package gocronlock_test
 import (
 	"context"
 	"log/slog"
+	"runtime"
+	"runtime/pprof"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -297,6 +300,22 @@ func TestElector_KeepsLeaseWhileCoordinatorShutsDown(t *testing.T) {
 
 	require.NoError(t, e.Shutdown(ctx))
 	require.NoError(t, <-result)
+}
+
+// A label tells the Locker's goroutine from those of other tests.
+func TestLocker_GoroutineEndsOnceDropped(t *testing.T) {
+	c := locktest.New(t, 1).Node(1).Coordinator()
+	var l *gocronlock.Locker
+	pprof.Do(t.Context(), pprof.Labels("test", t.Name()), func(context.Context) { l = newLocker(t, c, 10*time.Millisecond) })
+	isRunning := func() bool {
+		runtime.GC()
+		var profile strings.Builder
+		require.NoError(t, pprof.Lookup("goroutine").WriteTo(&profile, 1))
+		return strings.Contains(profile.String(), strconv.Quote(t.Name()))
+	}
+	require.True(t, isRunning())
+	runtime.KeepAlive(l)
+	testutil.Poll(t, "the goroutine to end", func() bool { return !isRunning() })
 }
 
 func TestLocker_CopiesStrings(t *testing.T) {

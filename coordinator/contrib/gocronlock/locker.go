@@ -66,7 +66,8 @@ var _ gocron.Locker = (*Locker)(nil)
 // A tick runs at most once if all schedulers reach it within a quarter of that hold: 125 ms for
 // an interval of one second, or 7.5 s for one minute. This budget covers clock skew and waiting in
 // gocron's queues. A process that resumes from a pause skips a tick that another may have run. To
-// notice pauses, the Locker has a goroutine until c is closed.
+// notice pauses, the Locker has a goroutine until c is closed or the Locker is garbage collected.
+// It cannot notice that the machine was suspended, so such a machine can repeat a tick.
 //
 // The options apply to every run. For example, [coordinator.WithTTL] determines how long ticks
 // are skipped after a process crashes during a run. WithMinHold is overridden. WithShared,

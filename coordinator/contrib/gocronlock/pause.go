@@ -3,6 +3,7 @@ package gocronlock
 import (
 	"sync"
 	"time"
+	"weak"
 )
 
 // minPause is the shortest pause that a pauseWatch notices. It limits the rate of the watch's
@@ -24,21 +25,28 @@ type pauseWatch struct {
 }
 
 // watchPauses returns a watch for pauses of at least the given length. It runs until done is
-// closed.
+// closed, or the caller no longer refers to it: gocron never closes a locker.
 func watchPauses(pause time.Duration, done <-chan struct{}) *pauseWatch {
 	w := &pauseWatch{pause: max(pause, minPause), lastBeat: time.Now()}
-	go func() {
-		beats := time.Tick(w.pause / 2)
-		for {
-			select {
-			case <-beats:
-				w.earliestTick(time.Now())
-			case <-done:
+	go beat(weak.Make(w), w.pause/2, done)
+	return w
+}
+
+// beat records a beat at each interval, until done is closed or the watch has been collected.
+func beat(watch weak.Pointer[pauseWatch], interval time.Duration, done <-chan struct{}) {
+	beats := time.Tick(interval)
+	for {
+		select {
+		case <-beats:
+			w := watch.Value()
+			if w == nil {
 				return
 			}
+			w.earliestTick(time.Now())
+		case <-done:
+			return
 		}
-	}()
-	return w
+	}
 }
 
 // earliestTick records a beat, and returns the earliest time at which a tick that arrives now can
