@@ -18,8 +18,6 @@ var (
 	ctx context.Context          // ends when the process should stop
 	c   *coordinator.Coordinator // from member.Open or coordinator.Connect
 	db  *sql.DB
-
-	sumUsage func(ctx context.Context, from, to time.Time) (cents int64, err error)
 )
 
 func check(err error) {
@@ -30,12 +28,11 @@ func check(err error) {
 
 // bill does the slow part of a period, and returns the function that saves its result.
 func bill(ctx context.Context, p periodic.Period) (func(context.Context, *sql.Tx) error, error) {
-	cents, err := sumUsage(ctx, p.From, p.To)
-	if err != nil {
-		return nil, err
-	}
+	// Slow calls, such as for the month's prices, go here.
 	return func(ctx context.Context, tx *sql.Tx) error {
-		_, err := tx.ExecContext(ctx, `INSERT INTO invoice (month, cents) VALUES ($1, $2)`, p.From.Format("2006-01"), cents)
+		_, err := tx.ExecContext(ctx, `WITH billed AS (
+			UPDATE usage SET month = $1 WHERE month IS NULL AND at < $2 RETURNING cents)
+			INSERT INTO invoice (month, cents) SELECT $1, coalesce(sum(cents), 0) FROM billed`, p.From, p.To)
 		return err
 	}, nil
 }

@@ -18,9 +18,10 @@ type Period struct{ From, To time.Time }
 // also while a paused process still runs it. So its effects must be safe to repeat.
 //
 // save writes the results, in the transaction that finishes the period. It can run more than once
-// too, and must have no effect outside that transaction. It may be nil. It must not commit, and on
-// MySQL must not run DDL such as TRUNCATE, which commits. The period would then count as finished
-// even if save failed afterwards.
+// too, and must have no effect outside that transaction. It may be nil. It must return the error of
+// any statement, and must not commit or change the job's row. On MySQL it must not run DDL such as
+// TRUNCATE, which commits. If a save ends its transaction and leaves a period partly saved, the job
+// stops until you correct its row.
 //
 // Nothing is saved once ctx has ended, even if Work returns no error, because the results may then
 // be incomplete.
@@ -38,7 +39,8 @@ type Job struct {
 
 	// Start is the beginning of the first period. It must be a fixed time in whole seconds, and
 	// never derived from time.Now. Schedule gets its arguments in the zone of Start. Once the row
-	// exists, an earlier Start adds no periods.
+	// exists, an earlier Start adds no periods. If the row has never advanced, an earlier Start
+	// stops the job, and the logged error has the statement that corrects the row.
 	//
 	// Run creates the job's row only until the first period has ended. After that, a missing row
 	// stops the job, because it may have been renamed and would repeat all its periods. The logged
@@ -46,11 +48,17 @@ type Job struct {
 	Start time.Time
 
 	// StartWhenCreated makes the first period begin when Run creates the job's row, which it does
-	// whenever there is none. That suits a program that is installed on many fresh databases.
-	// Schedule gets its arguments in UTC.
+	// if there is none and the Runner has never seen one. That suits a program that is installed on
+	// many fresh databases. Schedule gets its arguments in UTC.
 	//
-	// A new name then starts a new job, unless you stop the job everywhere and rename its row.
+	// A new name then starts a new job, unless you stop the job everywhere and rename its row. To
+	// run a job again after you have deleted its row, insert the row before you call Run.
 	StartWhenCreated bool
+
+	// Delay is the time from a period's end until it is due. It lets data arrive that the work
+	// selects by time, as from logs or another service. The default is a tenth of the period, and
+	// at most one minute. A negative value means no delay.
+	Delay time.Duration
 
 	// FinishOnStop lets a period that has begun finish and be saved when Run is stopped. By
 	// default, stopping cancels the work, and another process repeats the period. The loss of the
@@ -94,6 +102,21 @@ func (j Job) periodFrom(from time.Time) (Period, error) {
 		return Period{}, fmt.Errorf("the schedule returns no valid time after %s: check its arguments", formatTime(from))
 	}
 	return Period{From: from.In(to.Location()), To: to}, nil
+}
+
+// The default of Job.Delay is a fraction of the period, up to a limit.
+const (
+	defaultDelayDivisor = 10
+	maxDefaultDelay     = time.Minute
+)
+
+// dueAt returns the time from which p may run.
+func (j Job) dueAt(p Period) time.Time {
+	delay := max(j.Delay, 0)
+	if j.Delay == 0 {
+		delay = min(p.To.Sub(p.From)/defaultDelayDivisor, maxDefaultDelay)
+	}
+	return p.To.Add(delay)
 }
 
 func invalidf(format string, args ...any) error {

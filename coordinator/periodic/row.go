@@ -31,10 +31,16 @@ func (j Job) firstRow(now time.Time) (row, bool) {
 	return row{started: start, finished: start}, isInTime
 }
 
-// nextPeriod returns the oldest unfinished period of a job that has the row r.
+// startsBefore reports whether the job has a fixed start that precedes the column started of r.
+func (j Job) startsBefore(r row) bool {
+	started, err := parseColumn("started", r.started)
+	return err == nil && !j.StartWhenCreated && j.Start.Before(started)
+}
+
+// nextPeriod returns the oldest unfinished period of a job that has the row r in t.
 //
-// It refuses a row that would repeat or omit many periods without anyone having asked for that.
-func (j Job) nextPeriod(r row, now time.Time) (Period, error) {
+// It refuses a row that would repeat or omit periods without anyone having asked for that.
+func (j Job) nextPeriod(t table, r row, now time.Time) (Period, error) {
 	finished, err := parseColumn("finished", r.finished)
 	if err != nil {
 		return Period{}, err
@@ -48,14 +54,35 @@ func (j Job) nextPeriod(r row, now time.Time) (Period, error) {
 		return Period{}, fmt.Errorf("the job's row in palisade_job has finished = '%s', before the job's start, %s: "+
 			"keep the start fixed, and correct the row", r.finished, formatTime(start))
 	}
-	if finished.After(start) && finished.After(now) {
-		current, err := j.periodFrom(now)
-		if err == nil && finished.After(current.To) {
-			return Period{}, fmt.Errorf("the job's row in palisade_job has finished = '%s', after the current period, which ends at %s: "+
-				"correct the row, or this process's clock", r.finished, formatTime(current.To))
-		}
+	if r.isUnused() && j.startsBefore(r) {
+		return Period{}, t.lateStartError(r, j.Start)
 	}
-	return j.periodFrom(finished)
+	if finished.Equal(j.Start) || !finished.After(now) { // a fixed start may lie far ahead
+		return j.periodFrom(finished)
+	}
+
+	current, err := j.periodFrom(now)
+	if err != nil || !finished.After(current.To) {
+		return j.periodFrom(finished)
+	}
+	if r.isUnused() {
+		return Period{}, t.lateStartError(r, j.startAt(now))
+	}
+	return Period{}, fmt.Errorf("the job's row in palisade_job has finished = '%s', after the current period, which ends at %s: "+
+		"correct the row, or this process's clock", r.finished, formatTime(current.To))
+}
+
+// savedRow returns what r becomes when p is saved.
+//
+// It lowers the column started to an earlier Start. Suppose that an operator makes Start earlier,
+// and sets back only the column finished. The job catches up, and finished reaches started. The row
+// would then look as if it had never advanced, and nextPeriod would refuse it.
+func (j Job) savedRow(r row, p Period) row {
+	if j.startsBefore(r) {
+		r.started = formatTime(j.Start)
+	}
+	r.finished = formatTime(p.To)
+	return r
 }
 
 func parseColumn(column, text string) (time.Time, error) {

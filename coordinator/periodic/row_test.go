@@ -70,7 +70,7 @@ func TestJob_NextPeriod(t *testing.T) {
 			"":                          "RFC 3339",
 		} {
 			const layout = "Jan 2 15:04"
-			p, err := job.nextPeriod(row{started: formatTime(january), finished: finished}, now)
+			p, err := job.nextPeriod(table{}, row{started: formatTime(january), finished: finished}, now)
 			if err != nil {
 				require.ErrorContains(t, err, want, finished)
 			} else {
@@ -80,13 +80,58 @@ func TestJob_NextPeriod(t *testing.T) {
 	}
 }
 
+func TestJob_NextPeriodAfterStartHasChanged(t *testing.T) {
+	const refused = "never advanced"
+	day := func(n int) time.Time { return january.AddDate(0, 0, n) }
+	rowOf := func(started, finished int) row {
+		return row{started: formatTime(day(started)), finished: formatTime(day(finished))}
+	}
+	now := day(10).Add(time.Hour)
+	for name, test := range map[string]struct {
+		start time.Time // or zero for StartWhenCreated
+		row   row
+		err   string
+	}{
+		"future start":                     {day(99), rowOf(99, 99), ""},
+		"future start, row follows it":     {day(99), rowOf(0, 99), ""},
+		"future row, StartWhenCreated":     {time.Time{}, rowOf(99, 99), refused},
+		"future row, earlier future start": {day(98), rowOf(99, 99), refused},
+		"new row, StartWhenCreated":        {time.Time{}, rowOf(10, 10), ""},
+		"unused row, earlier start":        {day(9), rowOf(10, 10), refused},
+		"advanced row, earlier start":      {day(0), rowOf(5, 6), ""},
+		"only finished was set back":       {day(0), rowOf(5, 0), ""},
+		"started is not a time":            {day(0), row{started: "?", finished: formatTime(day(1))}, ""},
+	} {
+		job := Job{Schedule: Every(24 * time.Hour), Start: test.start, StartWhenCreated: test.start.IsZero()}
+		p, err := job.nextPeriod(table{}, test.row, now)
+		if test.err != "" {
+			require.ErrorContains(t, err, test.err, name)
+			continue
+		}
+		require.NoError(t, err, name)
+		require.Equal(t, test.row.finished, formatTime(p.From), name)
+	}
+}
+
+func TestJob_DueAt(t *testing.T) {
+	for _, test := range []struct{ period, delay, want time.Duration }{
+		{10 * time.Second, 0, time.Second},
+		{time.Hour, 0, time.Minute},
+		{time.Hour, 2 * time.Hour, 2 * time.Hour},
+		{time.Hour, -time.Second, 0},
+	} {
+		p := Period{From: january, To: january.Add(test.period)}
+		require.Equal(t, test.want, Job{Delay: test.delay}.dueAt(p).Sub(p.To), test)
+	}
+}
+
 func TestJob_FirstRow(t *testing.T) {
 	firstEnd := january.Add(time.Hour)
 	fixed := Job{Schedule: Every(time.Hour), Start: january}
 	for now, want := range map[time.Time]bool{january.AddDate(-1, 0, 0): true, firstEnd.Add(-1): true, firstEnd: false} {
 		r, ok := fixed.firstRow(now)
 		require.Equal(t, want, ok, now)
-		p, err := fixed.nextPeriod(r, now)
+		p, err := fixed.nextPeriod(table{}, r, now)
 		require.NoError(t, err)
 		require.Equal(t, Period{From: january, To: firstEnd}, p)
 	}

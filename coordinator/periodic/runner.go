@@ -11,6 +11,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
@@ -37,6 +38,7 @@ type Runner[Tx any] struct {
 	c         *coordinator.Coordinator
 	guard     *sqlfence.Guard[Tx]
 	txTimeout time.Duration
+	logs      logs
 	// A job takes a turn by sending on one of these, and ends it by receiving.
 	runs  chan struct{} // the turns to work on a period
 	polls chan struct{} // the one turn to read or create a row
@@ -64,27 +66,33 @@ func New[Tx any](c *coordinator.Coordinator, guard *sqlfence.Guard[Tx], cfg Conf
 		c:         c,
 		guard:     guard,
 		txTimeout: cmp.Or(cfg.TxTimeout, DefaultTxTimeout),
+		logs:      newLogs(c.Logger()),
 		runs:      make(chan struct{}, cmp.Or(cfg.MaxRuns, DefaultMaxRuns)),
 		polls:     make(chan struct{}, 1),
 		jobs:      map[string]*jobState{},
 	}, nil
 }
 
-// Run calls work for each period of job that has ended, oldest first, and blocks until ctx is done.
-// Call it in every process, on a goroutine for each job. A period has ended once both the process's
-// clock and the cluster's tokens have reached its end.
+// Run calls work for each period of job that is due, oldest first, and blocks until ctx is done.
+// Call it in every process, on a goroutine for each job. A period is due once the process's clock,
+// the database's and the cluster's tokens have all passed its end by [Job.Delay].
 //
 // If work or save fails or panics, or if the job's row is missing or invalid, Run logs an error,
 // and later periods wait. Each process tries again, after a delay that grows from a few seconds to
 // at most 5 minutes. Run notices an edit of the row within 10 minutes. Once a Runner has seen a
 // job's row, it never creates that row again.
 //
+// Run also logs each period that it has saved, and work or a save that takes long. The jobs of a
+// Runner share a limit of ten records a minute for each kind. A job's first failure since its last
+// success is always logged.
+//
 // The options apply to each lease on the job's key. Work that hangs keeps the key, unless you pass
 // [coordinator.WithMaxHold].
 //
-// No period begins once ctx is done or the Coordinator starts to shut down. Both also cancel the
-// work, unless [Job.FinishOnStop] is set. Run waits for it, and then returns the context's error or
-// [coordinator.ErrClosed].
+// No period begins once ctx is done, the Coordinator starts to shut down, or
+// [coordinator.Coordinator.Run] has canceled the context of its work. The first two also cancel a
+// period that has begun, unless [Job.FinishOnStop] is set. Run waits for that period, and then
+// returns the error of ctx or [coordinator.ErrClosed].
 //
 // The only other error is [coordinator.ErrInvalid], for an invalid argument, or for a name that
 // this Runner is already running.
@@ -117,23 +125,38 @@ func (r *Runner[Tx]) Run(ctx context.Context, job Job, work Work[Tx], opts ...co
 
 	driver, dialect := r.guard.Driver()
 	w := &worker[Tx]{
-		Runner: r,
-		job:    job,
-		work:   work,
-		opts:   opts,
-		state:  state,
-		gauge:  gauge,
-		driver: driver,
-		table:  table{name: job.Name, dialect: dialect},
+		Runner:   r,
+		running:  running,
+		stopping: process.Stopping(),
+		job:      job,
+		work:     work,
+		opts:     opts,
+		state:    state,
+		gauge:    gauge,
+		driver:   driver,
+		table:    table{name: job.Name, dialect: dialect},
 	}
-	if err := w.run(running); err != nil {
+	if err := w.run(); err != nil {
 		return err
 	}
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	if !wait.IsClosed(r.c.Done()) {
+		return stoppingError{context.Cause(w.stopping)}
+	}
 	return errors.Join(coordinator.ErrClosed, r.c.Status().Err)
 }
+
+// A stoppingError is the ErrClosed of a process that Coordinator.Run has begun to stop. It wraps
+// the cause of the work's context, so Coordinator.Run takes it for a normal stop.
+type stoppingError struct{ cause error }
+
+func (e stoppingError) Error() string { return "periodic: the process is stopping: " + e.cause.Error() }
+
+func (e stoppingError) Unwrap() error { return e.cause }
+
+func (stoppingError) Is(target error) bool { return target == coordinator.ErrClosed }
 
 // begin marks a job as running. It reports false if it already is.
 func (r *Runner[Tx]) begin(name string) (*jobState, bool) {

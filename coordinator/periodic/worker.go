@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"runtime/debug"
+	"sync"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// Bounds of the backoff while a period has ended, but cannot run in this process.
+	// Bounds of the backoff while a period is due, but cannot run in this process.
 	minPollInterval = time.Second
 	maxPollInterval = 30 * time.Second
 	// Bounds of the backoff after a failure.
@@ -26,7 +26,7 @@ const (
 	maxSleep = 10 * time.Minute
 )
 
-// errNotNow means that a period has ended by this process's clock, but cannot run here yet.
+// errNotNow means that a period is due by this process's clock, but cannot run here yet.
 var errNotNow = errors.New("periodic: the period cannot run here yet")
 
 // An optionError reports that the cluster has refused the job's key or an option as invalid.
@@ -35,6 +35,9 @@ type optionError struct{ error }
 // A worker is the state of one call of Run.
 type worker[Tx any] struct {
 	*Runner[Tx]
+	running  context.Context // ends when a period that has begun should be canceled
+	stopping context.Context // ends when the process begins to stop, which can be earlier
+
 	job    Job
 	work   Work[Tx]
 	opts   []coordinator.AcquireOption
@@ -47,15 +50,22 @@ type worker[Tx any] struct {
 // A position is what one read says about a job.
 type position struct {
 	row   row
-	isNew bool   // the row does not exist, but may be created
-	next  Period // the oldest unfinished one
+	isNew bool      // the row does not exist, but may be created
+	next  Period    // the oldest unfinished one
+	due   time.Time // when a process should try the key
 }
 
-// isIdle reports whether there is nothing to do until the next period ends.
-func (p position) isIdle() bool { return !p.isNew && time.Now().Before(p.next.To) }
+// isIdle reports whether there is nothing to do until the next period is due.
+func (p position) isIdle() bool { return !p.isNew && time.Now().Before(p.due) }
 
-// run runs the periods until ctx is done. It returns an error only for an invalid option.
-func (w *worker[Tx]) run(ctx context.Context) error {
+// run runs the periods until Run is stopped. It returns an error only for an invalid option.
+func (w *worker[Tx]) run() error {
+	ctx, cancel := context.WithCancelCause(w.running)
+	defer cancel(nil)
+	stopWatching := context.AfterFunc(w.stopping, func() { cancel(context.Cause(w.stopping)) })
+	defer stopWatching()
+
+	isFailing := false
 	polls := wait.Backoff{Base: minPollInterval, Limit: maxPollInterval}
 	retries := wait.Backoff{Base: minRetryDelay, Limit: maxRetryDelay}
 	for ctx.Err() == nil {
@@ -69,10 +79,12 @@ func (w *worker[Tx]) run(ctx context.Context) error {
 			delay = min(time.Until(idleUntil), maxSleep)
 			polls.Reset()
 			retries.Reset()
+			isFailing = false
 		case errors.Is(err, errNotNow):
 			delay = polls.Next()
 		case !w.isStop(ctx, err):
-			w.log(slog.LevelError, "a periodic job has failed, and will be tried again", "cause", err)
+			w.logFailure(err, isFailing)
+			isFailing = true
 			delay = retries.Next()
 		}
 		wait.Sleep(ctx, delay)
@@ -82,24 +94,26 @@ func (w *worker[Tx]) run(ctx context.Context) error {
 
 // isStop reports whether err says only that Run is being stopped.
 func (w *worker[Tx]) isStop(ctx context.Context, err error) bool {
-	if wait.IsClosed(w.c.Done()) {
+	if wait.IsClosed(w.c.Done()) || w.running.Err() != nil {
 		<-ctx.Done() // follows at once
 	}
 	return ctx.Err() != nil && (bridge.AdminOf(w.c).IsCancellation(ctx, err) || guard.Interrupted(ctx, err) || errors.Is(err, coordinator.ErrClosed))
 }
 
-// step runs the next period if that has ended. Otherwise it returns when it will end.
-func (w *worker[Tx]) step(ctx context.Context) (idleUntil time.Time, err error) {
-	// Every process tries a period that fails, so a panic would end all of them in turn.
-	defer func() {
-		if value := recover(); value != nil {
-			err = fmt.Errorf("panic: %v\n%s", value, debug.Stack())
-		}
-	}()
+// recoverAsError turns a panic into an error. It must be deferred. Every process tries a period
+// that fails, so a panic of the work, the save or the schedule would end all of them in turn.
+func recoverAsError(err *error) {
+	if value := recover(); value != nil {
+		*err = fmt.Errorf("panic: %v\n%s", value, debug.Stack())
+	}
+}
 
+// step runs the next period if that is due. Otherwise it returns when it will be.
+func (w *worker[Tx]) step(ctx context.Context) (idleUntil time.Time, err error) {
+	defer recoverAsError(&err)
 	at, err := w.poll(ctx)
 	if err != nil || at.isIdle() {
-		return at.next.To, err
+		return at.due, err
 	}
 
 	turns, action := w.runs, w.runPeriod
@@ -107,35 +121,58 @@ func (w *worker[Tx]) step(ctx context.Context) (idleUntil time.Time, err error) 
 		turns, action = w.polls, w.createRow
 	}
 
-	// The turn comes before the key, which another process may be free to use. The wait is limited,
-	// so that the next poll keeps the gauge current.
-	select {
-	case turns <- struct{}{}:
-		defer func() { <-turns }()
-	case <-time.After(maxPollInterval):
-		return time.Time{}, errNotNow
-	case <-ctx.Done():
-		return time.Time{}, ctx.Err()
+	// The turn comes before the key, which another process may be free to use.
+	if err := w.awaitTurn(ctx, turns); err != nil {
+		return time.Time{}, err
 	}
+	defer func() { <-turns }()
 	// Another process may have run the period meanwhile.
 	at, err = w.readUnguarded(ctx)
 	if err != nil || at.isIdle() {
-		return at.next.To, err
+		return at.due, err
 	}
 
-	ran, err := w.c.TryDo(ctx, w.job.Name, action, w.opts...)
+	act := func(ctx context.Context, lease *coordinator.Lease) (err error) {
+		idleUntil, err = action(ctx, lease)
+		return err
+	}
+	ran, err := w.c.TryDo(w.running, w.job.Name, act, w.opts...)
 	switch {
 	case !ran && err == nil:
 		return time.Time{}, errNotNow
 	case !ran && errors.Is(err, coordinator.ErrInvalid):
 		return time.Time{}, optionError{err}
 	}
-	return time.Time{}, err
+	return idleUntil, err
+}
+
+// awaitTurn takes a turn, in the order of arrival.
+//
+// Another process may run the job meanwhile, so a second goroutine polls to keep the gauge current.
+// If this one left the queue to poll, it would lose its place, and could wait without a bound.
+func (w *worker[Tx]) awaitTurn(ctx context.Context, turns chan<- struct{}) error {
+	var polling sync.WaitGroup
+	defer polling.Wait()
+	waiting, stop := context.WithCancel(ctx)
+	defer stop()
+	polling.Go(func() {
+		for wait.Sleep(waiting, maxPollInterval) {
+			_, _ = w.poll(waiting) // the read that follows the wait reports a lasting error
+		}
+	})
+
+	select {
+	case turns <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // poll reads the row, in turn with the Runner's other jobs. The read's time limit starts after that
 // wait. Otherwise thousands of healthy jobs would time out in the queue.
-func (w *worker[Tx]) poll(ctx context.Context) (position, error) {
+func (w *worker[Tx]) poll(ctx context.Context) (_ position, err error) {
+	defer recoverAsError(&err)
 	select {
 	case w.polls <- struct{}{}:
 		defer func() { <-w.polls }()
@@ -170,7 +207,7 @@ func (w *worker[Tx]) read(ctx context.Context, c sqlfence.Conn) (position, error
 		return position{}, err
 	}
 	if !at.isNew { // otherwise the job counts as overdue until its row exists
-		w.gauge.SetDue(at.next.To)
+		w.gauge.SetDue(at.due)
 	}
 	return at, nil
 }
@@ -193,10 +230,13 @@ func (w *worker[Tx]) positionOf(stored *row, now time.Time) (at position, err er
 			return position{}, w.table.missingRowError(w.job.Start, now)
 		}
 	}
-	at.next, err = w.job.nextPeriod(at.row, now)
-	return at, err
-}
-
-func (w *worker[Tx]) log(level slog.Level, message string, args ...any) {
-	w.c.Logger().Log(context.Background(), level, message, append([]any{"key", w.job.Name}, args...)...)
+	at.next, err = w.job.nextPeriod(w.table, at.row, now)
+	if err != nil {
+		return position{}, err
+	}
+	at.due = w.job.dueAt(at.next)
+	if at.row.isMarked() { // that save may still run, which only the key's holder can rule out
+		at.due = at.next.From
+	}
+	return at, nil
 }

@@ -45,16 +45,17 @@ func readmeRoute(ctx context.Context, c *coordinator.Coordinator, load func(cont
 	return balance, err
 }
 
-func readmeJob(ctx context.Context, c *coordinator.Coordinator, db *sql.DB, guard *sqlfence.Guard[*sql.Tx], sumUsage func(context.Context, time.Time, time.Time) (int64, error)) error {
+func readmeJob(ctx context.Context, c *coordinator.Coordinator, db *sql.DB, guard *sqlfence.Guard[*sql.Tx]) error {
 	check(periodic.Migrate(ctx, db, sqlfence.PostgreSQL))
 	runner, err := periodic.New(c, guard, periodic.Config{})
 	check(err)
 	job := periodic.Job{Name: "billing", Schedule: periodic.Monthly(time.UTC, 0, 0), StartWhenCreated: true}
 	return runner.Run(ctx, job, func(ctx context.Context, p periodic.Period) (func(context.Context, *sql.Tx) error, error) {
-		cents, err := sumUsage(ctx, p.From, p.To)
 		return func(ctx context.Context, tx *sql.Tx) error { // commits once
-			_, err := tx.ExecContext(ctx, `INSERT INTO invoice (month, cents) VALUES ($1, $2)`, p.From, cents)
+			_, err := tx.ExecContext(ctx, `WITH billed AS (
+				UPDATE usage SET month = $1 WHERE month IS NULL AND at < $2 RETURNING cents)
+				INSERT INTO invoice (month, cents) SELECT $1, coalesce(sum(cents), 0) FROM billed`, p.From, p.To)
 			return err
-		}, err
+		}, nil
 	})
 }

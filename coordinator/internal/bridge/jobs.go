@@ -51,7 +51,7 @@ func (js *Jobs) Overdue() map[string]time.Duration {
 	return overdue
 }
 
-// SetDue records when the oldest unfinished period ends.
+// SetDue records when the oldest unfinished period is due.
 func (j *Job) SetDue(t time.Time) { j.due.Store(t.UnixMilli()) }
 
 // MarkStopped makes the job overdue from now on, unless it already is. An alert then need not wait

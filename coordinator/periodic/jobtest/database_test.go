@@ -5,11 +5,11 @@ import (
 	"database/sql"
 	"fmt"
 	"log/slog"
-	"os"
 	"regexp"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -40,17 +40,14 @@ func pastDays(name string, days int) periodic.Job {
 	return periodic.Job{Name: name, Schedule: schedule, Start: start}
 }
 
-// A jobRun runs a job in several goroutines, each with a Runner of its own. Each period adds its
-// day of the month to the table entry.
+// A jobRun runs a job in several goroutines, each with a Runner of its own.
 type jobRun struct {
 	logs testutil.Buffer
 	stop func()
 }
 
+// startJob runs a job, each of whose periods adds its day of the month to the table entry.
 func startJob[Tx any](t *testing.T, guard *sqlfence.Guard[Tx], job periodic.Job, runners int) *jobRun {
-	r := new(jobRun)
-	logged := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Logger = slog.New(slog.NewJSONHandler(&r.logs, nil)) })
-	c := locktest.New(t, 1, logged).Node(1).Coordinator()
 	driver, _ := guard.Driver()
 	work := func(_ context.Context, p periodic.Period) (func(context.Context, Tx) error, error) {
 		return func(ctx context.Context, tx Tx) error {
@@ -59,7 +56,13 @@ func startJob[Tx any](t *testing.T, guard *sqlfence.Guard[Tx], job periodic.Job,
 			return err
 		}, nil
 	}
+	return startWork(t, guard, job, runners, work)
+}
 
+func startWork[Tx any](t *testing.T, guard *sqlfence.Guard[Tx], job periodic.Job, runners int, work periodic.Work[Tx]) *jobRun {
+	r := new(jobRun)
+	logged := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Logger = slog.New(slog.NewJSONHandler(&r.logs, nil)) })
+	c := locktest.New(t, 1, logged).Node(1).Coordinator()
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	for range runners {
@@ -136,15 +139,6 @@ func TestPeriodic_MigrateNeedsItsColumns(t *testing.T) {
 	require.ErrorContains(t, periodic.Migrate(t.Context(), f.db, f.dialect), "started")
 }
 
-// upgradeStatement returns the statement that follows a comment in the upgrade steps.
-func upgradeStatement(t *testing.T, comment string) string {
-	text, err := os.ReadFile("../../../docs/reference/upgrading.md")
-	require.NoError(t, err)
-	match := regexp.MustCompile(`-- ` + comment + `.*\n([^;]*);`).FindSubmatch(text)
-	require.NotNil(t, match, comment)
-	return string(match[1])
-}
-
 // The test follows the upgrade steps from the recipe that earlier versions had in their guide.
 func TestPeriodic_MoveFromRecipe(t *testing.T) {
 	const (
@@ -166,8 +160,8 @@ func TestPeriodic_MoveFromRecipe(t *testing.T) {
 				f.exec(t, `UPDATE jobs SET finished = $1`, test.finished)
 
 				require.NoError(t, periodic.Migrate(t.Context(), f.db, f.dialect))
-				f.exec(t, upgradeStatement(t, "Stop the recipe"))
-				f.exec(t, upgradeStatement(t, "Copy on "+f.dialect.String()))
+				f.exec(t, statementIn(t, upgrading, "Stop the recipe"))
+				f.exec(t, statementIn(t, upgrading, "Copy on "+f.dialect.String()))
 
 				// An old process restarts. It can neither read its row, nor advance it.
 				f.exec(t, createOld)
@@ -184,6 +178,41 @@ func TestPeriodic_MoveFromRecipe(t *testing.T) {
 				f.awaitDays(t, test.days...)
 			})
 		})
+	}
+}
+
+// The process and the members share the bubble's clock, as they do that of a single machine.
+func TestPeriodic_ClockIsAheadOfDatabase(t *testing.T) {
+	future := time.Now().AddDate(4, 0, 0).Truncate(time.Hour)
+	past := time.Date(2000, time.January, 2, 0, 0, 0, 0, time.UTC)
+	for _, server := range []string{"PostgreSQL/Default", "MySQL/Default"} {
+		for name, test := range map[string]struct {
+			now     time.Time
+			job     periodic.Job
+			periods int64
+			rows    int64
+		}{
+			"behind":                  {past, periodic.Job{StartWhenCreated: true}, 1, 1},
+			"ahead":                   {future, periodic.Job{Start: future}, 0, 1},
+			"ahead, StartWhenCreated": {future, periodic.Job{StartWhenCreated: true}, 0, 0},
+		} {
+			t.Run(server+"/"+name, func(t *testing.T) {
+				t.Parallel()
+				synctest.Test(t, func(t *testing.T) {
+					time.Sleep(time.Until(test.now))
+					f := newFixture(t, targets[server])
+					require.NoError(t, periodic.Migrate(t.Context(), f.db, f.dialect))
+					test.job.Name = "billing"
+					test.job.Schedule = periodic.Every(minute)
+					run := startJob(t, f.guard, test.job, 1)
+					time.Sleep(time.Until(test.now.Add(90 * second)))
+
+					require.Equal(t, test.periods, f.queryInt(t, `SELECT count(*) FROM entry`))
+					require.Equal(t, test.rows, f.queryInt(t, `SELECT count(*) FROM palisade_job`))
+					require.Equal(t, test.periods == 0, strings.Contains(run.logs.String(), "clock is over a minute ahead"))
+				})
+			})
+		}
 	}
 }
 
@@ -220,7 +249,7 @@ func TestPeriodic_DueTogether(t *testing.T) {
 				pools = append(pools, own)
 				runner := newRunner(t, n.Coordinator(), own)
 				for i := range jobs {
-					job := periodic.Job{Name: fmt.Sprint("job ", i+1), Schedule: schedule, Start: start}
+					job := periodic.Job{Name: fmt.Sprint("job ", i+1), Schedule: schedule, Start: start, Delay: noDelay}
 					running.Go(func() { _ = runner.Run(ctx, job, noSave) })
 				}
 			}

@@ -25,7 +25,7 @@ const childEnv = "PERIODIC_TEST_DATABASE"
 
 func TestMain(m *testing.M) {
 	if dsn := os.Getenv(childEnv); dsn != "" {
-		if err := childRunsJob(dsn); err != nil {
+		if err := childRunsJob(dsn, os.Args[1]); err != nil {
 			log.Fatal(err)
 		}
 		return

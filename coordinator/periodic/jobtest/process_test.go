@@ -23,12 +23,14 @@ import (
 
 const (
 	jobPeriod   = 2 * time.Second
-	jobWorkTime = time.Second
+	jobStepTime = 500 * time.Millisecond // of the work, and of the save
+	writerLag   = 5 * jobPeriod          // exceeds the time by which most faults delay the job
 	jobTTL      = 3 * time.Second
 )
 
-// childRunsJob runs a job until SIGTERM. Its work records the process's ID in the table worker.
-func childRunsJob(dsn string) error {
+// childRunsJob runs a job until SIGTERM. Its work records the process's ID in the table worker, and
+// its save runs the given statement of the billing job.
+func childRunsJob(dsn, billing string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	db, err := sql.Open("pgx", dsn)
@@ -43,9 +45,13 @@ func childRunsJob(dsn string) error {
 		if _, err := db.ExecContext(ctx, `INSERT INTO worker (pid) VALUES ($1)`, os.Getpid()); err != nil {
 			return nil, err
 		}
-		time.Sleep(jobWorkTime)
+		time.Sleep(jobStepTime)
 		return func(ctx context.Context, tx *sql.Tx) error {
 			_, err := tx.ExecContext(ctx, `INSERT INTO bill (begins, ends) VALUES ($1, $2)`, p.From, p.To)
+			if err == nil {
+				_, err = tx.ExecContext(ctx, billing, p.From, p.To)
+			}
+			time.Sleep(jobStepTime)
 			return err
 		}, nil
 	}
@@ -63,12 +69,14 @@ func childRunsJob(dsn string) error {
 	})
 }
 
-// Each signal hits the process that is working on a period. The test ends all sessions of the
-// server, so no other test may be using that.
+// The processes run the README's job, while rows commit late. Each signal hits the process that has
+// the job's key: during the work in the first round, and during the save in the second. The test
+// ends all sessions of the server, so no other test may be using that.
 func TestPeriodic_RealProcesses(t *testing.T) {
 	testutil.Nightly(t)
 	f := newFixture(t, postgres)
-	require.NoError(t, periodic.Migrate(t.Context(), f.db, sqlfence.PostgreSQL))
+	l := newLedger(t, f)
+	stopWriters := l.startWriters(t, writerLag)
 	f.exec(t, `CREATE TABLE worker (seq serial, pid bigint); CREATE TABLE bill (seq serial, begins timestamptz, ends timestamptz)`)
 
 	binary, err := os.Executable()
@@ -78,7 +86,7 @@ func TestPeriodic_RealProcesses(t *testing.T) {
 	dirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
 	processes := make([]*exec.Cmd, len(seeds))
 	start := func(i int) {
-		processes[i] = exec.Command(binary)
+		processes[i] = exec.Command(binary, billingIn(t, readme))
 		processes[i].Stderr = &logs
 		processes[i].Env = []string{
 			childEnv + "=" + f.dsn, "PALISADE_CLUSTER=billing", "PALISADE_INSECURE=true",
@@ -104,20 +112,23 @@ func TestPeriodic_RealProcesses(t *testing.T) {
 		before := f.queryInt(t, `SELECT count(*) FROM `+table)
 		testutil.Poll(t, "a row in "+table, func() bool { return f.queryInt(t, `SELECT count(*) FROM `+table) > before })
 	}
-	signalWorker := func(s syscall.Signal) int {
+	signalWorker := func(s syscall.Signal, duringSave bool) int {
 		awaitRow("worker")
+		if duringSave {
+			const countSaves = `SELECT count(*) FROM pg_stat_activity WHERE state = 'idle in transaction' AND query LIKE 'WITH billed%'`
+			testutil.Poll(t, "a save", func() bool { return f.queryInt(t, countSaves) > 0 })
+		}
 		pid := f.queryInt(t, `SELECT pid FROM worker ORDER BY seq DESC LIMIT 1`)
 		i := slices.IndexFunc(processes, func(p *exec.Cmd) bool { return int64(p.Process.Pid) == pid })
 		require.NoError(t, processes[i].Process.Signal(s))
 		return i
 	}
-	const rounds = 2
-	for range rounds {
-		killed := signalWorker(syscall.SIGKILL)
+	for _, duringSave := range []bool{false, true} {
+		killed := signalWorker(syscall.SIGKILL, duringSave)
 		require.Error(t, processes[killed].Wait())
 		start(killed)
 
-		paused := signalWorker(syscall.SIGSTOP)
+		paused := signalWorker(syscall.SIGSTOP, duringSave)
 		awaitRow("bill")
 		require.NoError(t, processes[paused].Process.Signal(syscall.SIGCONT))
 
@@ -142,6 +153,10 @@ func TestPeriodic_RealProcesses(t *testing.T) {
 
 	end := time.Now()
 	testutil.Poll(t, "the job to catch up", func() bool { return f.queryInt(t, `SELECT count(*) FROM bill WHERE ends > $1`, end) > 0 })
+	l.db = f.db
+	testutil.Poll(t, "a late row", func() bool { return l.countLate(t) > 0 })
+	stopWriters()
+	l.requireAllBilled(t)
 	const countBreaks = `
 SELECT count(*) FROM (SELECT begins, lag(ends) OVER (ORDER BY seq) AS previous FROM bill) b
 WHERE begins <> coalesce(previous, (SELECT started::timestamptz FROM palisade_job))`

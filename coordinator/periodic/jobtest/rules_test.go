@@ -4,229 +4,20 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
-	"log/slog"
-	"path/filepath"
-	"regexp"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/coordinator/periodic"
-	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
 // This file tests the rules of package periodic, on SQLite and in virtual time.
-
-// A billingTest runs a job that bills each minute. It begins at the job's start.
-type billingTest struct {
-	*testing.T
-	cluster *locktest.Cluster
-	file    string
-	db      *sql.DB
-	logs    testutil.Buffer
-	start   time.Time
-
-	// These apply to the processes that start later.
-	job    periodic.Job
-	config periodic.Config
-}
-
-// A jobProcess is a client that runs the job.
-type jobProcess struct {
-	*locktest.Node
-	runner  *periodic.Runner[*sql.Tx]
-	metrics *metrics.Metrics
-	cancel  context.CancelFunc
-	result  chan error // of Run
-}
-
-// steps are the parts of a job that a test chooses. Each may be nil.
-type steps struct {
-	work step // runs before the transaction
-	save step // runs at its end
-}
-
-type step func(context.Context, *jobProcess) error
-
-func (s step) run(ctx context.Context, p *jobProcess) error {
-	if s == nil {
-		return nil
-	}
-	return s(ctx, p)
-}
-
-// once returns a step that runs s only the first time.
-func once(s step) step {
-	var done atomic.Bool
-	return func(ctx context.Context, p *jobProcess) error {
-		if done.Swap(true) {
-			return nil
-		}
-		return s(ctx, p)
-	}
-}
-
-// sleeping returns a step that takes d, even if it is canceled.
-func sleeping(d time.Duration) step {
-	return func(context.Context, *jobProcess) error {
-		time.Sleep(d)
-		return nil
-	}
-}
-
-func runBillingTest(t *testing.T, test func(*billingTest)) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		b := &billingTest{T: t, cluster: locktest.New(t, 1), file: filepath.Join(t.TempDir(), "test.db")}
-		b.db = b.open()
-		require.NoError(t, periodic.Migrate(t.Context(), b.db, sqlfence.SQLite))
-		b.exec(`CREATE TABLE bill (period TEXT)`)
-		b.beginAt(time.Now().Truncate(time.Hour).Add(time.Minute))
-		test(b)
-	})
-}
-
-// open returns a pool of one connection. Two would wait for each other in real time.
-func (b *billingTest) open() *sql.DB {
-	db, err := sql.Open(sqlite.driver, b.file+sqlite.options+"&_pragma=synchronous(off)")
-	require.NoError(b, err)
-	db.SetMaxOpenConns(1)
-	b.Cleanup(func() { assert.NoError(b, db.Close()) })
-	return db
-}
-
-func (b *billingTest) beginAt(start time.Time) {
-	b.start = start
-	b.job = periodic.Job{Name: "billing", Schedule: periodic.Every(time.Minute), Start: start}
-	time.Sleep(time.Until(start))
-}
-
-// useRealTokens makes the tokens follow the bubble's clock, as they follow the time in production.
-// In a plain bubble, which starts in 2000, token.At is 0 and no check of a token can fail.
-func (b *billingTest) useRealTokens() {
-	const bubbleTokenLead = 30 * 365 * 24 * time.Hour // by which locktest sets the members' clocks ahead
-	member := b.cluster.Node(1)
-	member.Clock().ShiftWall(-bubbleTokenLead)
-	member.Kill()
-	b.beginAt(time.Date(2031, time.January, 1, 0, 0, 0, 0, time.UTC)) // after the first tokens
-	member.Restart()
-}
-
-func (b *billingTest) exec(statement string, args ...any) {
-	b.Helper()
-	_, err := b.db.ExecContext(b.Context(), statement, args...)
-	require.NoError(b, err)
-}
-
-// minute returns the given minute of the job, as the row stores it.
-func (b *billingTest) minute(n int) string {
-	return b.start.Add(time.Duration(n) * time.Minute).UTC().Format(time.RFC3339)
-}
-
-// sleepUntil sleeps until d after the job's start.
-func (b *billingTest) sleepUntil(d time.Duration) { time.Sleep(time.Until(b.start.Add(d))) }
-
-func (b *billingTest) newProcess(db *sql.DB) *jobProcess {
-	p := &jobProcess{metrics: metrics.New(), result: make(chan error, 1)}
-	p.Node = b.cluster.AddClient(func(cfg *coordinator.ClientConfig) {
-		cfg.Logger = slog.New(slog.NewTextHandler(&b.logs, nil))
-		cfg.Observers = []coordinator.Observer{p.metrics}
-	})
-	guard, err := sqlfence.New(db, sqlfence.SQLite, sqlfence.Config{})
-	require.NoError(b, err)
-	p.runner, err = periodic.New(p.Coordinator(), guard, b.config)
-	require.NoError(b, err)
-	return p
-}
-
-func (b *billingTest) startProcess(s steps) *jobProcess { return b.run(b.newProcess(b.db), s) }
-
-// run runs the job in p, until p.cancel is called or the test ends.
-func (b *billingTest) run(p *jobProcess, s steps) *jobProcess {
-	work := func(ctx context.Context, period periodic.Period) (func(context.Context, *sql.Tx) error, error) {
-		save := func(ctx context.Context, tx *sql.Tx) error {
-			bill := fmt.Sprintf("%g-%g", period.From.Sub(b.start).Minutes(), period.To.Sub(b.start).Minutes())
-			if _, err := tx.ExecContext(ctx, `INSERT INTO bill VALUES (?)`, bill); err != nil {
-				return err
-			}
-			return s.save.run(ctx, p)
-		}
-		return save, s.work.run(ctx, p)
-	}
-	ctx, cancel := context.WithCancel(b.Context())
-	p.cancel = cancel
-	job := b.job
-	var running sync.WaitGroup
-	running.Go(func() {
-		err := p.runner.Run(ctx, job, work)
-		select {
-		case p.result <- err:
-		default:
-		}
-	})
-	b.Cleanup(running.Wait)
-	return p
-}
-
-func (b *billingTest) stop(p *jobProcess) {
-	b.Helper()
-	p.cancel()
-	require.ErrorIs(b, <-p.result, context.Canceled)
-}
-
-// requireBills sleeps until d after the job's start, and checks the bills and their order.
-func (b *billingTest) requireBills(d time.Duration, want string) {
-	b.Helper()
-	b.sleepUntil(d)
-	var got string
-	require.NoError(b, b.db.QueryRow(`SELECT coalesce(group_concat(period, ' '), '') FROM bill`).Scan(&got))
-	require.Equal(b, want, got, b.logs.String())
-}
-
-// overdue returns the value of the process's gauge.
-func (b *billingTest) overdue(p *jobProcess) time.Duration {
-	b.Helper()
-	registry := prometheus.NewPedanticRegistry()
-	registry.MustRegister(p.metrics)
-	families, err := registry.Gather()
-	require.NoError(b, err)
-	for _, family := range families {
-		if family.GetName() == "palisade_job_overdue_seconds" {
-			return time.Duration(family.GetMetric()[0].GetGauge().GetValue() * float64(time.Second))
-		}
-	}
-	b.Fatal("the gauge is missing")
-	return 0
-}
-
-var statementPattern = regexp.MustCompile(`(?:UPDATE|INSERT INTO) palisade_job [^;]*;`)
-
-// suggested returns the statements of the last error about a missing row.
-func (b *billingTest) suggested() (rename, catchUp, beginNow string) {
-	b.Helper()
-	statements := statementPattern.FindAllString(b.logs.String(), -1)
-	require.GreaterOrEqual(b, len(statements), 3, b.logs.String())
-	last := statements[len(statements)-3:]
-	return last[0], last[1], last[2]
-}
-
-const (
-	second = time.Second
-	minute = time.Minute
-)
 
 func TestPeriodic_RunsEachPeriodAtItsEnd(t *testing.T) {
 	runBillingTest(t, func(b *billingTest) {
@@ -252,6 +43,19 @@ func TestPeriodic_RunsEachPeriodAtItsEnd(t *testing.T) {
 		b.sleepUntil(6 * minute)
 		b.startProcess(steps{})
 		b.requireBills(6*minute+second, "0-1 1-2 2-3 3-4 4-5 5-6")
+	})
+}
+
+func TestPeriodic_DefaultDelay(t *testing.T) {
+	const due = minute + 6*second
+	runBillingTest(t, func(b *billingTest) {
+		b.job.Delay = 0
+		p := b.startProcess(steps{work: sleeping(10 * second)})
+		b.sleepUntil(due - second)
+		require.Zero(b, b.overdue(p))
+		b.requireBills(due+9*second, "")
+		require.Equal(b, 9*second, b.overdue(p))
+		b.requireBills(due+11*second, "0-1")
 	})
 }
 
@@ -365,10 +169,7 @@ func TestPeriodic_SaveHasTimeLimit(t *testing.T) {
 
 func TestPeriodic_GaugeGrowsWhileHolderHangs(t *testing.T) {
 	runBillingTest(t, func(b *billingTest) {
-		hang := steps{work: func(ctx context.Context, _ *jobProcess) error {
-			<-ctx.Done()
-			return ctx.Err()
-		}}
+		hang := steps{work: untilCanceled}
 		processes := []*jobProcess{b.startProcess(hang), b.startProcess(hang)}
 		b.sleepUntil(4 * minute)
 		require.Zero(b, b.db.Stats().InUse, "the work holds a transaction")
@@ -411,6 +212,38 @@ func TestPeriodic_Stopping(t *testing.T) {
 				require.ErrorIs(b, <-p.result, test.result)
 				b.requireBills(4*minute, test.bills)
 				require.EqualValues(b, 1, works.Load())
+				require.NotContains(b, b.logs.String(), "ERROR")
+			})
+		})
+	}
+}
+
+// Coordinator.Run advises context.WithoutCancel for a job that should finish.
+func TestPeriodic_ProcessStopsWithoutCancel(t *testing.T) {
+	for name, test := range map[string]struct {
+		signalAt time.Duration
+		bills    string
+	}{
+		"idle":    {30 * second, ""},
+		"working": {minute + second, "0-1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runBillingTest(t, func(b *billingTest) {
+				p := b.newProcess(b.db)
+				signaled, signal := context.WithCancelCause(b.Context())
+				var jobErr error
+				go func() {
+					p.result <- p.Coordinator().Run(signaled, func(ctx context.Context, _ *coordinator.Coordinator) error {
+						jobErr = p.runner.Run(context.WithoutCancel(ctx), b.job, b.workOf(p, steps{work: sleeping(90 * second)}))
+						return jobErr
+					})
+				}()
+				b.sleepUntil(test.signalAt)
+				signal(errors.New("terminated"))
+				b.requireBills(3*minute, test.bills)
+				require.Len(b, p.result, 1, "the process still runs")
+				require.NoError(b, <-p.result)
+				require.ErrorIs(b, jobErr, coordinator.ErrClosed)
 				require.NotContains(b, b.logs.String(), "ERROR")
 			})
 		})
@@ -499,7 +332,6 @@ func TestPeriodic_ClockIsSlightlyAheadOfTokens(t *testing.T) {
 	})
 }
 
-// The process takes the key before the period's end, because it must create the row.
 // Both processes find the first period due. The distant one gets the key only when the other has
 // finished that period, and so reads the second.
 func TestPeriodic_TokensAloneEndNoPeriod(t *testing.T) {
@@ -545,7 +377,7 @@ func TestPeriodic_FixedStartNeedsItsRow(t *testing.T) {
 
 func TestPeriodic_StartWhenCreated(t *testing.T) {
 	runBillingTest(t, func(b *billingTest) {
-		b.job = periodic.Job{Name: "billing", Schedule: b.job.Schedule, StartWhenCreated: true}
+		b.startWhenCreated()
 		b.sleepUntil(2*minute + 30*second)
 		p := b.startProcess(steps{})
 		b.requireBills(3*minute+second, "2.5-3")
@@ -563,7 +395,7 @@ func TestPeriodic_ClockAheadCreatesNoRow(t *testing.T) {
 	runBillingTest(t, func(b *billingTest) {
 		b.useRealTokens()
 		b.cluster.Node(1).Clock().ShiftWall(-time.Hour)
-		b.job = periodic.Job{Name: "billing", Schedule: b.job.Schedule, StartWhenCreated: true}
+		b.startWhenCreated()
 		p := b.startProcess(steps{})
 		b.sleepUntil(minute)
 		require.Contains(b, b.logs.String(), "ahead of the members' clocks")
@@ -578,7 +410,7 @@ func TestPeriodic_ClockAheadCreatesNoRow(t *testing.T) {
 
 func TestPeriodic_SeenRowIsNeverCreatedAgain(t *testing.T) {
 	runBillingTest(t, func(b *billingTest) {
-		b.job = periodic.Job{Name: "billing", Schedule: b.job.Schedule, StartWhenCreated: true}
+		b.startWhenCreated()
 		creator := b.startProcess(steps{})
 		b.sleepUntil(second)
 		b.startProcess(steps{})
@@ -604,10 +436,7 @@ func TestPeriodic_BusyRunnerCreatesRow(t *testing.T) {
 		p.runner, err = periodic.New(p.Coordinator(), guard, periodic.Config{MaxRuns: 1})
 		require.NoError(b, err)
 		b.job.Name = "slow"
-		b.run(p, steps{work: func(ctx context.Context, _ *jobProcess) error {
-			<-ctx.Done()
-			return ctx.Err()
-		}})
+		b.run(p, steps{work: untilCanceled})
 		b.sleepUntil(minute + 10*second)
 
 		b.job.Name = "new"
@@ -615,6 +444,67 @@ func TestPeriodic_BusyRunnerCreatesRow(t *testing.T) {
 		b.run(p, steps{})
 		b.sleepUntil(3 * minute)
 		require.Equal(b, 2, strings.Count(b.logs.String(), "created the row"))
+		require.NotContains(b, b.logs.String(), "ERROR")
+	})
+}
+
+// The first program has created a row whose start is too late. The second corrects the start.
+func TestPeriodic_UnusedRowStartsTooLate(t *testing.T) {
+	for name, test := range map[string]struct {
+		late             time.Duration
+		startWhenCreated bool
+	}{
+		"earlier Start":    {minute, false},
+		"StartWhenCreated": {1000 * time.Hour, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runBillingTest(t, func(b *billingTest) {
+				b.job.Start = b.start.Add(test.late)
+				first := b.startProcess(steps{})
+				b.sleepUntil(second / 2)
+				b.stop(first)
+
+				b.job.Start = b.start
+				if test.startWhenCreated {
+					b.startWhenCreated()
+				}
+				corrected := b.startProcess(steps{})
+				b.requireBills(2*minute+second, "")
+				require.Greater(b, b.overdue(corrected), 2*minute)
+
+				statement := statementPattern.FindString(b.logs.String())
+				b.exec(statement)
+				b.requireBills(6*minute+second, "0-1 1-2 2-3 3-4 4-5 5-6")
+				b.exec(statement) // has no effect the second time
+				b.requireBills(7*minute+second, "0-1 1-2 2-3 3-4 4-5 5-6 6-7")
+			})
+		})
+	}
+}
+
+// The column finished passes the column started while the job catches up.
+func TestPeriodic_EarlierStartWithRowSetBack(t *testing.T) {
+	runBillingTest(t, func(b *billingTest) {
+		b.exec(`INSERT INTO palisade_job VALUES ('billing', ?, ?)`, b.minute(2), b.minute(0))
+		b.startProcess(steps{})
+		b.requireBills(3*minute+second, "0-1 1-2 2-3")
+		require.NotContains(b, b.logs.String(), "ERROR")
+	})
+}
+
+// The test follows the guide's steps for a job that is removed, and added again.
+func TestPeriodic_RemovedJobReturns(t *testing.T) {
+	runBillingTest(t, func(b *billingTest) {
+		b.startWhenCreated()
+		p := b.startProcess(steps{})
+		b.requireBills(minute+second, "0-1")
+		b.stop(p)
+		b.exec(`DELETE FROM palisade_job WHERE name = 'billing'`)
+
+		b.sleepUntil(4 * minute)
+		b.exec(statementIn(b.T, guide, "Add the job again"), "billing", time.Now().UTC().Format(time.RFC3339))
+		b.run(p, steps{})
+		b.requireBills(5*minute+second, "0-1 4-5")
 		require.NotContains(b, b.logs.String(), "ERROR")
 	})
 }
@@ -635,54 +525,35 @@ func TestPeriodic_RowIsEdited(t *testing.T) {
 	})
 }
 
-// A slowDriver delays each query outside a transaction.
-type slowDriver struct {
+// A replicaDriver sends each query outside a transaction to a table that never changes. It counts
+// the transactions.
+type replicaDriver struct {
 	sqlfence.Driver[*sql.Tx]
-	delay time.Duration
+	transactions *atomic.Int64
 }
 
-func (d slowDriver) Query(ctx context.Context, query string, args, dest []any, row func()) error {
-	time.Sleep(d.delay)
-	return d.Driver.Query(ctx, query, args, dest, row)
+func (d replicaDriver) Query(ctx context.Context, query string, args, dest []any, row func()) error {
+	time.Sleep(10 * time.Millisecond) // so that a loop without a backoff cannot stop the virtual time
+	return d.Driver.Query(ctx, strings.Replace(query, "palisade_job", "replica", 1), args, dest, row)
 }
 
-// All jobs are due together. Their reads together take far longer than the limit of one.
-func TestPeriodic_ManyJobsTakeTurns(t *testing.T) {
-	const (
-		jobs    = 40
-		maxRuns = 3
-	)
+func (d replicaDriver) Begin(ctx context.Context, options sql.TxOptions) (*sql.Tx, error) {
+	d.transactions.Add(1)
+	return d.Driver.Begin(ctx, options)
+}
+
+func TestPeriodic_ReplicaLags(t *testing.T) {
+	const transactionsPerPeriod = 3 // a read, the save, and a read that finds nothing to do
 	runBillingTest(t, func(b *billingTest) {
-		p := b.newProcess(b.db)
-		plain, err := sqlfence.New(b.db, sqlfence.SQLite, sqlfence.Config{})
-		require.NoError(b, err)
-		driver, dialect := plain.Driver()
-		guard, err := sqlfence.NewWithDriver(slowDriver{driver, 100 * time.Millisecond}, dialect, sqlfence.Config{})
-		require.NoError(b, err)
-		p.runner, err = periodic.New(p.Coordinator(), guard, periodic.Config{MaxRuns: maxRuns, TxTimeout: second})
-		require.NoError(b, err)
-
-		var mu sync.Mutex
-		var running, peak int
-		add := func(n int) {
-			mu.Lock()
-			defer mu.Unlock()
-			running += n
-			peak = max(peak, running)
-		}
-		for i := range jobs {
-			b.job.Name = fmt.Sprint("job ", i)
-			b.run(p, steps{work: func(context.Context, *jobProcess) error {
-				add(1)
-				defer add(-1)
-				time.Sleep(second)
-				return nil
-			}})
-		}
-		b.requireBills(2*minute-second, strings.TrimSpace(strings.Repeat("0-1 ", jobs)))
-		add(0)
-		require.Equal(b, maxRuns, peak)
-		require.NotContains(b, b.logs.String(), "ERROR")
+		b.exec(`INSERT INTO palisade_job VALUES ('billing', $1, $1)`, b.minute(0))
+		b.exec(`CREATE TABLE replica AS SELECT * FROM palisade_job`)
+		var transactions atomic.Int64
+		p := b.newProcessWith(func(d sqlfence.Driver[*sql.Tx]) sqlfence.Driver[*sql.Tx] { return replicaDriver{d, &transactions} })
+		b.run(p, steps{})
+		b.requireBills(minute+5*second, "0-1")
+		require.LessOrEqual(b, transactions.Load(), int64(transactionsPerPeriod))
+		require.Zero(b, b.overdue(p))
+		b.requireBills(2*minute+second, "0-1 1-2")
 	})
 }
 
