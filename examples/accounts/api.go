@@ -62,11 +62,16 @@ func (s *service) do(ctx context.Context, c call) answer {
 
 // failure returns the answer for the error of a call. It has none of the error's text, which can
 // come from the database.
+//
+// Only the refusals that it names are final. Any other error, even an unchanged one such as a lack of
+// connections, says nothing about an earlier attempt, which may have committed.
 func failure(err error) answer {
 	isUnknown := errors.Is(err, token.ErrUnknownOutcome)
 	switch {
 	case !isUnknown && errors.Is(err, errInsufficientFunds):
 		return answer{http.StatusConflict, errInsufficientFunds.Error()}
+	case !isUnknown && errors.Is(err, errOverflow):
+		return answer{http.StatusConflict, errOverflow.Error()}
 	case !isUnknown && errors.Is(err, token.ErrIdempotencyKeyReused):
 		return answer{http.StatusUnprocessableEntity, "this id was used for another amount"}
 	case !errors.Is(err, context.Canceled):

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"math"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -16,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/partition"
 	"github.com/palisade-go/palisade/examples/accounts/internal/dbtest"
+	"github.com/palisade-go/palisade/token"
 )
 
 // A testService is a service of the column ledger.
@@ -119,6 +121,26 @@ func TestAPI(t *testing.T) {
 		require.True(t, loaded == nil || loaded == current, "%s made the partition load again", test.body)
 		loaded = current
 	}
+}
+
+// These calls reach the handler, as those of a caller that does not check its input do.
+func TestApply_BadInputKeepsPartition(t *testing.T) {
+	db, _ := dbtest.New(t)
+	owner, other := startPair(t, db)
+	loaded := ledgerOf(t, owner, "ada")
+	for _, bad := range []call{{"ada", strings.Repeat("1", 250), 1}, {"ada", "1\x00", 1}, {"ada\x00", "1", 1}, {"ada", "1", math.MaxInt64}} {
+		_, err := other.apply(t.Context(), bad.Account, bad)
+		require.ErrorContains(t, err, " must ")
+		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
+	}
+
+	requireBalance(t, 1, loaded, call{"ada", "1", 1})
+	requireBalance(t, math.MaxInt64, loaded, call{"ada", "2", math.MaxInt64 - 1})
+	tooHigh := answer{http.StatusConflict, errOverflow.Error()}
+	require.Equal(t, tooHigh, other.do(t.Context(), call{"ada", "3", 1}))
+	require.Equal(t, balanceOf(math.MaxInt64-5), other.do(t.Context(), call{"ada", "4", -5}))
+	require.Equal(t, tooHigh, other.do(t.Context(), call{"ada", "3", 1}), "the refusal was not stored")
+	require.Same(t, loaded, ledgerOf(t, owner, "ada"))
 }
 
 func TestAPI_HidesDatabaseErrors(t *testing.T) {

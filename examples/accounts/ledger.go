@@ -16,7 +16,10 @@ import (
 // maxCachedAccounts is the most accounts that one partition keeps in memory.
 const maxCachedAccounts = 10_000
 
-var errInsufficientFunds = guarded.ErrInsufficientFunds
+var (
+	errInsufficientFunds = guarded.ErrInsufficientFunds
+	errOverflow          = guarded.ErrOverflow
+)
 
 // A ledger serves the accounts of one partition, under one lease. The Service runs one call at a
 // time for each account, but calls for different accounts overlap.
@@ -109,7 +112,7 @@ func (l *ledger) fetch(ctx context.Context, c call) (int64, error) {
 func (l *ledger) write(ctx context.Context, c call, balance int64) (int64, error) {
 	// A refusal gets a receipt too. Suppose that an attempt waits in a paused process, and that its
 	// retry is refused. Without a receipt, that attempt could still succeed after the next deposit.
-	next := balance + c.Cents
+	next := balance + c.Cents // negative after an overflow too
 	outcome := sql.NullInt64{Int64: next, Valid: next >= 0}
 
 	r, err := l.store.write(ctx, l.fence, c, balance, outcome)
@@ -134,6 +137,8 @@ func (l *ledger) write(ctx context.Context, c call, balance int64) (int64, error
 	switch {
 	case r.cents != c.Cents:
 		return 0, partition.Unchanged(token.ErrIdempotencyKeyReused)
+	case !r.balance.Valid && c.Cents > 0:
+		return 0, partition.Unchanged(errOverflow)
 	case !r.balance.Valid:
 		return 0, partition.Unchanged(errInsufficientFunds)
 	}

@@ -28,10 +28,13 @@ type service struct {
 
 func newService(c *coordinator.Coordinator, count int, load loadFunc) *service {
 	partitions := partition.NewService[accounts](partition.New(c, setName, count), partition.ServiceConfig{
-		Errors:  []error{errInsufficientFunds},
+		Errors:  []error{errInsufficientFunds, errOverflow},
 		MaxWait: turnTimeout,
 	})
 	apply := partitions.Handle("apply", func(ctx context.Context, a accounts, _ string, c call) (int64, error) {
+		if err := c.validate(); err != nil { // the caller may not have checked it
+			return 0, partition.Unchanged(err)
+		}
 		return a.apply(ctx, c)
 	})
 	return &service{partitions: partitions, load: load, apply: apply}

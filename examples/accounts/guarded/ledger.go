@@ -10,6 +10,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"regexp"
 	"strconv"
 	"sync"
 	"time"
@@ -49,11 +50,24 @@ CREATE TABLE IF NOT EXISTS layout (
 );
 INSERT INTO layout (partitions) VALUES (%d) ON CONFLICT DO NOTHING`
 
-// refusal is the value of a refused withdrawal's receipt. Other receipts have the new balance.
-const refusal = "refused"
+// These are the values of a refused call's receipt. Other receipts have the new balance.
+const (
+	refusal  = "refused"
+	overflow = "overflow"
+)
 
-// ErrInsufficientFunds means that a withdrawal exceeds the balance.
-var ErrInsufficientFunds = errors.New("insufficient funds")
+// validName matches the names of accounts, and the IDs of calls. Both together fit into an
+// idempotency key, and the database accepts all their characters.
+var validName = regexp.MustCompile(`^[\w./-]{1,64}$`)
+
+var (
+	// ErrInsufficientFunds means that a withdrawal exceeds the balance.
+	ErrInsufficientFunds = errors.New("insufficient funds")
+	// ErrOverflow means that a deposit would exceed the highest balance that can be stored.
+	ErrOverflow = errors.New("the balance would be too high")
+	// ErrInvalidName means that an account or an ID is empty, too long, or has other characters.
+	ErrInvalidName = errors.New("an account and an id must have 1 to 64 letters, digits or characters of _./-")
+)
 
 // A Store is the database that all processes share.
 type Store struct {
@@ -150,24 +164,21 @@ func (l *Ledger) Balance(account string) int64 {
 // Add adds cents to an account, and returns its balance afterwards. If a call with the same account
 // and id has already run, Add returns the result of that run.
 //
-// It returns [ErrInsufficientFunds] if the balance would be negative, and
+// It refuses a call with [ErrInvalidName], [ErrInsufficientFunds] or [ErrOverflow], or with
 // [token.ErrIdempotencyKeyReused] if id was used for another amount. After any other error, the
 // write may have committed, and the routed call must return that error.
 func (l *Ledger) Add(ctx context.Context, account, id string, cents int64) (int64, error) {
+	// The database would refuse such input too, but its error would make the partition load again.
+	if !validName.MatchString(account) || !validName.MatchString(id) {
+		return 0, partition.Unchanged(ErrInvalidName)
+	}
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 
 	l.mu.Lock()
 	before, isLoaded := l.cents[account]
 	l.mu.Unlock()
-	after := before + cents
-	outcome := strconv.FormatInt(after, 10)
-	// The refusal is a value and not an error, so that it is stored. Otherwise a delayed attempt
-	// could still succeed.
-	if after < 0 {
-		after = before
-		outcome = refusal
-	}
+	after, outcome := decide(before, cents)
 
 	once := token.WithIdempotencyKey(l.lease, idempotencyKey(account, id))
 	once = token.WithFingerprint(once, fmt.Append(nil, cents))
@@ -176,7 +187,7 @@ func (l *Ledger) Add(ctx context.Context, account, id string, cents int64) (int6
 		// withdrawal that has emptied the account would be refused.
 		return []byte(outcome), l.write(ctx, tx, account, isLoaded, before, after)
 	})
-	if errors.Is(err, token.ErrIdempotencyKeyReused) {
+	if errors.Is(err, token.ErrIdempotencyKeyReused) || errors.Is(err, token.ErrInvalid) {
 		return 0, partition.Unchanged(err)
 	}
 	if err != nil {
@@ -190,6 +201,21 @@ func (l *Ledger) Add(ctx context.Context, account, id string, cents int64) (int6
 	}
 	balance, err := resultOf(receipt)
 	return balance, partition.Unchanged(err)
+}
+
+// decide returns the balance after cents are added, and the value of that call's receipt.
+//
+// A refusal is a value and not an error, so that it is stored. Otherwise a delayed attempt could
+// still succeed.
+func decide(before, cents int64) (after int64, outcome string) {
+	after = before + cents
+	switch {
+	case cents > 0 && after < before:
+		return before, overflow
+	case after < 0:
+		return before, refusal
+	}
+	return after, strconv.FormatInt(after, 10)
 }
 
 // write changes the balance of an account from before to after, which are equal for a refusal. It
@@ -221,8 +247,11 @@ func idempotencyKey(account, id string) token.IdempotencyKey {
 
 // resultOf returns the result of the call that has stored a receipt.
 func resultOf(receipt token.Receipt) (int64, error) {
-	if string(receipt.Value) == refusal {
+	switch string(receipt.Value) {
+	case refusal:
 		return 0, ErrInsufficientFunds
+	case overflow:
+		return 0, ErrOverflow
 	}
 	return strconv.ParseInt(string(receipt.Value), 10, 64)
 }

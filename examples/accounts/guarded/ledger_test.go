@@ -4,6 +4,8 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"math"
+	"strings"
 	"sync"
 	"testing"
 
@@ -35,7 +37,7 @@ func start(t *testing.T, cluster *locktest.Cluster, db *sql.DB, count int) *owne
 	store, err := Open(t.Context(), db, count)
 	require.NoError(t, err)
 	set := partition.New(cluster.Node(1).Coordinator(), setName, count)
-	service := partition.NewService[*Ledger](set, partition.ServiceConfig{Errors: []error{ErrInsufficientFunds}})
+	service := partition.NewService[*Ledger](set, partition.ServiceConfig{Errors: []error{ErrInsufficientFunds, ErrOverflow, ErrInvalidName}})
 	o := &owner{store: store}
 	o.call = service.Handle("add", func(ctx context.Context, l *Ledger, account string, in deposit) (int64, error) {
 		o.used = l
@@ -80,9 +82,20 @@ func TestAdd(t *testing.T) {
 		{"ada", "2", -300, 0, ErrInsufficientFunds}, // although the account has enough by now
 		{"a", "b/1", 5, 5, nil},
 		{"a/b", "1", 6, 6, nil},
+		{"ada", strings.Repeat("1", 250), 1, 0, ErrInvalidName},
+		{"ada", "", 1, 0, ErrInvalidName},
+		{"ada", "5\x00", 1, 0, ErrInvalidName},
+		{"ada\x00", "5", 1, 0, ErrInvalidName},
+		{"ada\xff", "5", 1, 0, ErrInvalidName},
+		{strings.Repeat("a", partition.MaxKeyBytes), "5", 1, 0, ErrInvalidName},
+		{"ada", "5", math.MinInt64, 0, ErrInsufficientFunds},
+		{"ada", "6", math.MaxInt64, 0, ErrOverflow},
+		{"ada", "7", -450, 0, nil},
+		{"ada", "6", math.MaxInt64, 0, ErrOverflow}, // although the amount would fit by now
 	} {
 		balance, used, err := o.add(t.Context(), test.account, test.id, test.cents)
 		require.ErrorIs(t, err, test.err, test)
+		require.NotErrorIs(t, err, token.ErrUnknownOutcome, test)
 		require.Equal(t, test.balance, balance, test)
 		require.True(t, loaded == nil || loaded == used, "%v made the partition load again", test)
 		loaded = used
