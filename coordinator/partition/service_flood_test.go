@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -30,38 +31,54 @@ func compute(d time.Duration) {
 	}
 }
 
-// This test needs real time, because computing takes no virtual time. It changes GOMAXPROCS, so it
-// does not run in parallel.
-func TestService_FloodCostsNoLease(t *testing.T) {
+// computeOnOneProcessor runs a Service whose handler computes for handlerTime, on one processor. It
+// returns the function that makes a call. The test fails if the process loses a lease.
+//
+// Such a test needs real time, because computing takes no virtual time. It must not run in parallel.
+func computeOnOneProcessor(t *testing.T, handlerTime time.Duration) (call func(key int) error) {
+	const timeout = 10 * time.Second
 	testutil.Nightly(t)
+	processors := runtime.GOMAXPROCS(1)
+	t.Cleanup(func() { runtime.GOMAXPROCS(processors) })
+	c := locktest.New(t, 1).Node(1).Coordinator()
+	lease, err := c.Acquire(t.Context(), "other work")
+	require.NoError(t, err)
+
+	service := partition.NewService[*coordinator.Lease](partition.New(c, "bank", bankPartitions), partition.ServiceConfig{})
+	method := service.Handle("compute", func(context.Context, *coordinator.Lease, string, int) (int, error) {
+		compute(handlerTime)
+		return 0, nil
+	})
+	returned := harness.Go(func() error { return service.Run(t.Context(), keepLease) })
+	t.Cleanup(func() {
+		assert.NoError(t, lease.Release(context.Background()), "the process has lost a lease")
+		assert.ErrorIs(t, <-returned, context.Canceled)
+	})
+	call = func(key int) error {
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
+		defer cancel()
+		_, err := method(ctx, fmt.Sprint(key), 0)
+		return err
+	}
+	for key := range 10 * bankPartitions { // until the partitions have loaded
+		require.NoError(t, call(key))
+	}
+	return call
+}
+
+func TestService_FloodCostsNoLease(t *testing.T) {
 	const (
 		callers   = 8000
-		timeout   = 5 * time.Second
-		floodTime = coordinator.DefaultTTL + timeout
+		floodTime = 2 * coordinator.DefaultTTL
 	)
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	for _, handlerTime := range []time.Duration{2 * time.Millisecond, 50 * time.Millisecond} {
 		t.Run(handlerTime.String(), func(t *testing.T) {
-			c := locktest.New(t, 1).Node(1).Coordinator()
-			lease, err := c.Acquire(t.Context(), "other work")
-			require.NoError(t, err)
-			defer lease.Release(t.Context())
-
-			service := partition.NewService[*coordinator.Lease](partition.New(c, "bank", bankPartitions), partition.ServiceConfig{})
-			call := service.Handle("compute", func(context.Context, *coordinator.Lease, string, int) (int, error) {
-				compute(handlerTime)
-				return 0, nil
-			})
-			running, stop := context.WithCancel(t.Context())
-			returned := harness.Go(func() error { return service.Run(running, keepLease) })
-
+			call := computeOnOneProcessor(t, handlerTime)
 			var succeeded, refused atomic.Int64
 			began := time.Now()
 			harness.Parallel(callers, func(i int) {
 				for time.Since(began) < floodTime {
-					ctx, cancel := context.WithTimeout(t.Context(), timeout)
-					_, err := call(ctx, fmt.Sprint(i), 0)
-					cancel()
+					err := call(i)
 					if err == nil {
 						succeeded.Add(1)
 					} else if errors.Is(err, coordinator.ErrLimitExceeded) {
@@ -70,11 +87,29 @@ func TestService_FloodCostsNoLease(t *testing.T) {
 				}
 			})
 			t.Logf("%d calls succeeded, and %d were refused", succeeded.Load(), refused.Load())
-			assert.NoError(t, lease.Err())
-			assert.Positive(t, succeeded.Load())
-			assert.Positive(t, refused.Load())
-			stop()
-			require.ErrorIs(t, harness.Receive(t, returned), context.Canceled)
+			require.Positive(t, succeeded.Load())
+			require.Positive(t, refused.Load())
 		})
 	}
+}
+
+// A round of the scheduler takes up to a second, so 16 starts in each would be too few.
+func TestService_FloodOfQuickCallsBesideOtherWork(t *testing.T) {
+	const (
+		computingGoroutines = 50
+		calls               = 500
+	)
+	call := computeOnOneProcessor(t, 0)
+	ctx, stop := context.WithCancel(t.Context())
+	var computing sync.WaitGroup
+	defer computing.Wait()
+	defer stop()
+	for range computingGoroutines {
+		computing.Go(func() {
+			for ctx.Err() == nil {
+				compute(time.Millisecond)
+			}
+		})
+	}
+	harness.Parallel(calls, func(i int) { assert.NoError(t, call(i)) })
 }

@@ -90,7 +90,9 @@ func TestService_RepeatsWarningForStuckHandlers(t *testing.T) {
 }
 
 func TestService_LogsKeysOnlyIfAsked(t *testing.T) {
-	hide := func(key string) string { return strings.NewReplacer(secretKey, "{email}", "bank", "{set}").Replace(key) }
+	hide := func(key string) string {
+		return strings.NewReplacer(secretKey, "{email}", "bank", "{set}").Replace(key)
+	}
 	for name, test := range map[string]struct {
 		logKeys      bool
 		normalizeKey func(string) string

@@ -30,9 +30,9 @@
 //
 // # Overload
 //
-// Only a few calls start in each round of Go's scheduler, so that a flood cannot delay the renewal
-// of the process's leases. A call that has not started in half of its time is refused. See
-// [Hub.awaitProcessor].
+// Only a few handlers that compute start in each round of Go's scheduler, so that a flood cannot
+// delay the renewal of the process's leases. A call that has not started in half of its time is
+// refused. See [Hub.awaitProcessor].
 //
 // On a stream, messages of similar size share a queue, and the queues take turns. So large calls
 // cannot stall the small ones. A message is dropped once its caller has given up. See [queue.take].

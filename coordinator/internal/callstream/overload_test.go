@@ -76,17 +76,17 @@ func TestCall_FullLinkCarriesUsefulMessages(t *testing.T) {
 	}
 }
 
-// occupyStarts imitates a process whose processors are busy with a flood, until free is called.
-func (p *pair) occupyStarts() (free func()) {
-	slots := cap(p.owner.starts)
+// occupySlots imitates a process whose processors are busy with a flood, until free is called.
+func (p *pair) occupySlots() (free func()) {
+	slots := cap(p.owner.slots)
 	p.start(p.Context(), slots, Request{Key: "30m"})
 	for range slots {
-		p.owner.starts <- struct{}{}
+		<-p.owner.slots
 	}
 	p.runs.Store(0)
 	return func() {
 		for range slots {
-			<-p.owner.starts
+			p.owner.slots <- slot{}
 		}
 	}
 }
@@ -94,7 +94,7 @@ func (p *pair) occupyStarts() (free func()) {
 func TestStart_RefusesCallAfterHalfOfItsTime(t *testing.T) {
 	const timeout = 10 * time.Second
 	runPair(t, func(p *pair) {
-		free := p.occupyStarts()
+		free := p.occupySlots()
 		patient := p.start(p.Context(), 1, Request{})
 		for _, from := range []*Hub{p.caller, p.owner} {
 			ctx, cancel := context.WithTimeout(p.Context(), timeout)

@@ -6,9 +6,25 @@ import (
 	"time"
 )
 
-// startsPerRound is the number of calls, for each processor, that start in one round of Go's
-// scheduler.
-const startsPerRound = 16
+const (
+	// slotsPerProcessor is the number of start slots; see awaitProcessor.
+	slotsPerProcessor = 16
+	// slotTime is for how long a slot starts calls in one round of Go's scheduler. It is far below
+	// the time after which Go preempts a handler.
+	slotTime = time.Millisecond
+)
+
+// A slot allows one call after another to start, until its time has passed.
+type slot struct{ until time.Time }
+
+// newSlots returns a channel that holds all slots of the process.
+func newSlots() chan slot {
+	slots := make(chan slot, slotsPerProcessor*runtime.GOMAXPROCS(0))
+	for range cap(slots) {
+		slots <- slot{}
+	}
+	return slots
+}
 
 var errBusy = errors.New("the owner has had no processor free for the call in half of its time: try again later")
 
@@ -59,29 +75,35 @@ func (h *Hub) start(s *service, request *Request, respond func(*reply)) error {
 // The goroutines that renew the process's leases wait behind every other runnable goroutine. If
 // thousands of handlers that compute started at once, the leases would expire. So:
 //
-//  1. A call takes one of the few slots of h.starts. While it waits for one, it is not runnable.
-//  2. It yields, so that the goroutines that are runnable go first.
-//  3. It frees the slot, and runs.
+//  1. A call takes one of the few slots. While it waits for one, it is not runnable.
+//  2. If the slot's time has passed, the call yields, so that the runnable goroutines go first.
+//     Then it gives the slot a new slotTime.
+//  3. It returns the slot, and runs.
 //
-// So only a few calls start in each round of the scheduler. A handler that blocks adds no time to a
-// round, so any number of those can run at once, which a limit on running handlers would not allow.
+// So in each round of the scheduler, a slot starts one handler that computes, or many that return or
+// block at once. A limit on the running handlers would refuse those that only wait. And if every
+// call yielded, a process that is busy with other work could start only a few calls a second.
 func (h *Hub) awaitProcessor(r Accepted) bool {
-	if h.acceptedCalls() <= int64(cap(h.starts)) {
+	if h.acceptedCalls() <= int64(cap(h.slots)) {
 		return true
 	}
-	if !h.takeStartSlot(r) {
+	s, ok := h.takeSlot(r)
+	if !ok {
 		return false
 	}
-	runtime.Gosched()
-	<-h.starts
+	if time.Until(s.until) <= 0 {
+		runtime.Gosched()
+		s.until = time.Now().Add(slotTime)
+	}
+	h.slots <- s
 	return true
 }
 
-// takeStartSlot implements step 1 of awaitProcessor. It needs no timer if a slot is free.
-func (h *Hub) takeStartSlot(r Accepted) bool {
+// takeSlot implements step 1 of awaitProcessor. It needs no timer if a slot is free.
+func (h *Hub) takeSlot(r Accepted) (_ slot, ok bool) {
 	select {
-	case h.starts <- struct{}{}:
-		return true
+	case s := <-h.slots:
+		return s, true
 	default:
 	}
 	var tooLate <-chan time.Time
@@ -89,10 +111,10 @@ func (h *Hub) takeStartSlot(r Accepted) bool {
 		tooLate = time.After(r.TimeLeft/2 - time.Since(r.Arrived))
 	}
 	select {
-	case h.starts <- struct{}{}:
-		return true
+	case s := <-h.slots:
+		return s, true
 	case <-tooLate:
-		return false
+		return slot{}, false
 	}
 }
 
