@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"bytes"
 	jsonv1 "encoding/json"
 	"encoding/json/jsontext"
 	"encoding/json/v2"
@@ -25,8 +26,10 @@ var jsonOptions = json.JoinOptions(
 		json.MarshalToFunc(refuseOpaqueMessage),
 		json.MarshalToFunc(writeExactDigits),
 	)),
-	json.WithUnmarshalers(json.UnmarshalFromFunc(refuseRounding)),
 )
+
+// checkedOptions also refuse to round an integer. They can halve the speed of decoding.
+var checkedOptions = json.JoinOptions(jsonOptions, json.WithUnmarshalers(json.UnmarshalFromFunc(refuseRounding)))
 
 // encode returns the JSON of an argument or a result.
 func encode[T any](value T) ([]byte, error) {
@@ -39,8 +42,12 @@ func encode[T any](value T) ([]byte, error) {
 
 // decode is the inverse of encode. After an error, the value is zero.
 func decode[T any](data []byte) (T, error) {
+	options := jsonOptions
+	if hasLongNumber(data) {
+		options = checkedOptions
+	}
 	var value, zero T
-	if err := json.Unmarshal(data, &value, jsonOptions); err != nil {
+	if err := json.Unmarshal(data, &value, options); err != nil {
 		return zero, err
 	}
 	return value, nil
@@ -67,8 +74,26 @@ func refuseOpaqueMessage(_ *jsontext.Encoder, message interface{ ProtoMessage() 
 	return errors.New("a protobuf message of the Opaque API has no exported fields: send the result of proto.Marshal")
 }
 
-// maxExactInteger is the magnitude up to which a float64 can hold every integer.
-const maxExactInteger = 1 << 53
+const (
+	// maxExactInteger is the magnitude up to which a float64 can hold every integer.
+	maxExactInteger = 1 << 53
+	// maxExactDigits is the length of maxExactInteger in decimal.
+	maxExactDigits = 16
+)
+
+// hasLongNumber reports whether data has enough digits in a row for an integer that could be rounded.
+func hasLongNumber(data []byte) bool {
+	isOther := func(r rune) bool { return r < '0' || r > '9' }
+	for len(data) >= maxExactDigits {
+		// Searching backward skips most bytes of a long text.
+		lastOther := bytes.LastIndexFunc(data[:maxExactDigits], isOther)
+		if lastOther < 0 {
+			return true
+		}
+		data = data[lastOther+1:]
+	}
+	return false
+}
 
 // refuseRounding fails if an integer is decoded into an interface, which makes it a float64, and
 // that would change its value. target is a pointer.
