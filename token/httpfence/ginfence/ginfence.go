@@ -27,13 +27,18 @@ import (
 // status of 400 or more. An [httpfence.Transport] reports a 2xx without the token as
 // token.ErrUnknownOutcome.
 //
-// The response to a write is held back until the handlers return, because they can fail after they
-// have answered. It is sent earlier if they flush it, or if its body exceeds 64 KiB. The client
-// then has the status and the token, and a later failure can only abort the rest of the body. Even
-// that is impossible if an earlier middleware has wrapped the ResponseWriter without an Unwrap
-// method, as gin-contrib/gzip does.
+// A read keeps its token after Context.Error. Its response is aborted if a handler calls
+// Context.Error and Context.Abort after it has begun a body, as Gin does when it cannot render the
+// rest.
 //
-// The handlers of a write cannot hijack the connection.
+// A response is held back until the handlers return, because they can fail after they have
+// answered. It is sent earlier if they flush it, or if its body exceeds 64 KiB. The client then has
+// the status and the token, and a later failure can only abort the rest of the body. Even that is
+// impossible if an earlier middleware has wrapped the ResponseWriter without an Unwrap method, as
+// gin-contrib/gzip does.
+//
+// Apart from the guard's headers, handlers that neither fail nor time out give the same answer as
+// without the middleware. Those of a write cannot hijack the connection.
 func Middleware(guard *httpfence.Guard) gin.HandlerFunc {
 	return func(c *gin.Context) {
 		// Only the guard may run the remaining handlers. Unless they have returned, Gin would run
@@ -47,19 +52,16 @@ func Middleware(guard *httpfence.Guard) gin.HandlerFunc {
 		}()
 
 		failure := watchFailure(c)
-		var isWrite bool
+		var mode httpfence.Mode
 		next := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			isLocked := runsLocked(w)
-			isWrite = isLocked && r.Header.Get(httpfence.SharedHeader) == ""
-			if isLocked {
+			mode = httpfence.ModeOf(w)
+			held := newHeldWriter(c, failure, mode == httpfence.ModeWrite)
+			if mode != httpfence.ModeRead {
+				held.deadline, _ = r.Context().Deadline()
 				defer restoreContext(c.Request.Context(), c)
 			}
 			c.Request = r
-			if isWrite {
-				runWrite(c, failure)
-			} else {
-				c.Next()
-			}
+			runHandlers(c, held)
 			returned = true
 		})
 		guard.Wrap(next).ServeHTTP(c.Writer, c.Request)
@@ -67,23 +69,16 @@ func Middleware(guard *httpfence.Guard) gin.HandlerFunc {
 		if !failure.hasOccurred() {
 			return
 		}
-		if isWrite {
+		if mode == httpfence.ModeWrite {
 			// The guard has set the token again, and an error middleware may yet answer 200.
 			c.Writer.Header().Del(httpfence.TokenHeader)
 		}
 		unanswered := !c.Writer.Written() && c.Writer.Status() == http.StatusOK
 		if unanswered {
+			c.Writer.Header().Del("Content-Length") // of a body that could not be read
 			c.Status(http.StatusInternalServerError)
 		}
 	}
-}
-
-// runsLocked reports whether the guard that has passed on w keeps the resource locked, as it does
-// for writes and shared reads. The method does not show that, because Config.Safe decides. The
-// guard withholds Hijack only from those requests.
-func runsLocked(w http.ResponseWriter) bool {
-	_, canHijack := w.(http.Hijacker)
-	return !canHijack
 }
 
 // restoreContext gives earlier middleware its context back. The guard cancels that of the handlers
@@ -92,15 +87,13 @@ func restoreContext(ctx context.Context, c *gin.Context) {
 	c.Request = c.Request.WithContext(ctx)
 }
 
-// runWrite runs the handlers of a write with a heldWriter.
-func runWrite(c *gin.Context, failure *failureWatch) {
-	w := &heldWriter{ResponseWriter: c.Writer, failure: failure}
+// runHandlers runs the guarded handlers with w as their ResponseWriter.
+func runHandlers(c *gin.Context, w *heldWriter) {
 	c.Writer = w
 	returned := false
 	defer func() {
 		c.Writer = w.ResponseWriter
-		failed := !returned || failure.hasOccurred()
-		w.finish(failed)
+		w.finish(!returned || w.hasFailed())
 	}()
 	c.Next()
 	returned = true

@@ -12,10 +12,12 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/iotest"
 	"testing/synctest"
 
 	"github.com/gin-contrib/gzip"
 	"github.com/gin-gonic/gin"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/token"
@@ -278,10 +280,40 @@ func TestMiddleware_FollowsForwardedWrite(t *testing.T) {
 
 func TestMiddleware_ErrorWithoutStatusIs500(t *testing.T) {
 	for _, name := range []string{"recovery before", "recovery and gzip before", "gzip behind"} {
-		require.Equal(t, answer{status: 500}, put(t, layouts[name], fail), name)
+		router := newRouter(t, layouts[name], fail)
+		require.Equal(t, answer{status: 500}, send(t, router, holder, http.MethodPut, ""), name)
+		require.Equal(t, answer{status: 500}, send(t, router, holder, http.MethodGet, ""), name)
+		require.Equal(t, answer{status: 500}, send(t, router, sharedHolder, http.MethodGet, ""), name)
 	}
-	read := send(t, newRouter(t, layout{}, fail), holder, http.MethodGet, "")
-	require.Equal(t, answer{status: 500}, read)
+}
+
+// breakAfter returns a handler whose document of unknown length cannot be read beyond part.
+func breakAfter(part string) gin.HandlerFunc {
+	return func(c *gin.Context) {
+		document := io.MultiReader(strings.NewReader(part), iotest.ErrReader(errFault))
+		c.DataFromReader(http.StatusOK, -1, "text/plain", document, nil)
+	}
+}
+
+func TestMiddleware_NeverConfirmsPartOfRead(t *testing.T) {
+	for name, l := range layouts {
+		router := newRouter(t, l, breakAfter("half"))
+		require.Error(t, send(t, router, holder, http.MethodGet, "").err, name)
+		require.Error(t, send(t, router, sharedHolder, http.MethodGet, "").err, name)
+	}
+	large := newRouter(t, layout{}, breakAfter(largeBody))
+	require.Error(t, send(t, large, holder, http.MethodGet, "").err)
+}
+
+func TestMiddleware_ReadCanHijack(t *testing.T) {
+	hijack := func(c *gin.Context) {
+		c.AbortWithStatus(http.StatusNoContent) // as a WebSocket library sends its 101
+		conn, _, err := c.Writer.Hijack()
+		if assert.NoError(t, err) {
+			_ = conn.Close()
+		}
+	}
+	require.Equal(t, answer{status: 204}, send(t, newRouter(t, layout{}, hijack), holder, http.MethodGet, ""))
 }
 
 func TestMiddleware_IgnoresEarlierErrors(t *testing.T) {
@@ -296,6 +328,13 @@ func TestMiddleware_ReadKeepsTokenAfterError(t *testing.T) {
 		router := newRouter(t, layout{}, steps(fail, setStatus(status)))
 		require.Equal(t, answer{status: status}, send(t, router, holder, http.MethodGet, ""))
 		require.Equal(t, answer{status: status}, send(t, router, sharedHolder, http.MethodGet, ""))
+	}
+	for name, handler := range map[string]gin.HandlerFunc{
+		"body, then error":        steps(respond(200, "whole"), fail),
+		"error, abort, then body": steps(fail, (*gin.Context).Abort, respond(200, "whole")),
+	} {
+		got := send(t, newRouter(t, layout{}, handler), holder, http.MethodGet, "")
+		require.Equal(t, answer{status: 200, body: "whole"}, got, name)
 	}
 }
 
@@ -312,14 +351,20 @@ func TestMiddleware_HandlerTimeout(t *testing.T) {
 	}{
 		{steps(), http.StatusGatewayTimeout},
 		{fail, http.StatusGatewayTimeout},
+		{func(c *gin.Context) { c.AbortWithStatus(http.StatusOK) }, http.StatusGatewayTimeout},
+		{respond(200, ""), http.StatusGatewayTimeout},
 		{respond(200, "done"), http.StatusOK},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			request := httptest.NewRequest(http.MethodPut, path, nil)
-			request.Header.Set(httpfence.TokenHeader, "5")
-			response := httptest.NewRecorder()
-			newRouter(t, layout{}, steps(awaitTimeout, tt.then)).ServeHTTP(response, request)
-			require.Equal(t, tt.want, response.Code)
+			write := httptest.NewRequest(http.MethodPut, path, nil)
+			sharedRead := httptest.NewRequest(http.MethodGet, path, nil)
+			sharedRead.Header.Set(httpfence.SharedHeader, "true")
+			for _, request := range []*http.Request{write, sharedRead} {
+				request.Header.Set(httpfence.TokenHeader, "5")
+				response := httptest.NewRecorder()
+				newRouter(t, layout{}, steps(awaitTimeout, tt.then)).ServeHTTP(response, request)
+				require.Equal(t, tt.want, response.Code, request.Method)
+			}
 		})
 	}
 }

@@ -17,7 +17,7 @@ const maxHeldBytes = 64 << 10
 // pastDeadline fails all further writes to a connection.
 var pastDeadline = time.Unix(1, 0)
 
-// heldWriter is the ResponseWriter of a write's handlers. It holds their response back until they
+// heldWriter is the ResponseWriter of the guarded handlers. It holds their response back until they
 // have returned. Otherwise:
 //
 //  1. A handler answers 200, and Gin sends the header with the token.
@@ -26,43 +26,54 @@ var pastDeadline = time.Unix(1, 0)
 //     Gin's compressor does not support.
 type heldWriter struct {
 	gin.ResponseWriter
-	failure *failureWatch
+	c        *gin.Context
+	failure  *failureWatch
+	isWrite  bool
+	deadline time.Time // from httpfence.Config.HandlerTimeout, or zero
 
-	holding  bool   // the response has begun, and is not yet released
-	body     []byte // while holding
-	released bool   // all further calls go to the ResponseWriter
+	held           *heldResponse // nil unless the response has begun, and is not yet released
+	released       bool          // all further calls go to the ResponseWriter
+	errorsAtStatus int           // the length of Context.Errors when the status was set
+}
+
+func newHeldWriter(c *gin.Context, failure *failureWatch, isWrite bool) *heldWriter {
+	return &heldWriter{ResponseWriter: c.Writer, c: c, failure: failure, isWrite: isWrite, errorsAtStatus: len(c.Errors)}
 }
 
 // WriteHeader implements http.ResponseWriter. As in Gin, the status is final once the response has
 // begun.
 func (w *heldWriter) WriteHeader(status int) {
-	if !w.holding {
+	if !w.Written() {
+		w.errorsAtStatus = len(w.c.Errors)
+	}
+	if !w.isHolding() {
 		w.ResponseWriter.WriteHeader(status)
 	}
 }
 
 // WriteHeaderNow implements gin.ResponseWriter.
 func (w *heldWriter) WriteHeaderNow() {
-	if w.released {
+	switch {
+	case w.released:
 		w.ResponseWriter.WriteHeaderNow()
-		return
+	case !w.isHolding():
+		w.hold()
+		w.held.isForced = true
 	}
-	w.hold()
 }
 
-// Write implements http.ResponseWriter. An empty p does not begin the response, because Gin's
-// compressor writes one for a handler that has not answered.
+// Write implements http.ResponseWriter.
 func (w *heldWriter) Write(p []byte) (int, error) {
-	if !w.released && len(w.body)+len(p) > maxHeldBytes {
+	if !w.released && w.heldBytes()+len(p) > maxHeldBytes {
 		w.releaseEarly()
 	}
 	if w.released {
 		return w.ResponseWriter.Write(p)
 	}
-	if len(p) > 0 {
+	if !w.isHolding() {
 		w.hold()
 	}
-	w.body = append(w.body, p...)
+	w.held.write(p)
 	return len(p), nil
 }
 
@@ -71,25 +82,27 @@ func (w *heldWriter) WriteString(s string) (int, error) { return w.Write([]byte(
 
 // Flush implements http.Flusher.
 func (w *heldWriter) Flush() {
-	if !w.released {
-		w.releaseEarly()
-	}
+	w.releaseEarly()
 	w.ResponseWriter.Flush()
 }
 
-// Hijack implements http.Hijacker. It always fails, because the connection could outlive the
-// resource lock.
+// Hijack implements http.Hijacker. It always fails for a write, because the connection could
+// outlive the resource lock.
 func (w *heldWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
-	return nil, nil, http.ErrNotSupported
+	if w.isWrite {
+		return nil, nil, http.ErrNotSupported
+	}
+	w.releaseEarly()
+	return w.ResponseWriter.Hijack()
 }
 
 // Written implements gin.ResponseWriter.
-func (w *heldWriter) Written() bool { return w.holding || w.ResponseWriter.Written() }
+func (w *heldWriter) Written() bool { return w.isHolding() || w.ResponseWriter.Written() }
 
 // Size implements gin.ResponseWriter.
 func (w *heldWriter) Size() int {
-	if w.holding {
-		return len(w.body)
+	if w.isHolding() {
+		return w.held.size
 	}
 	return w.ResponseWriter.Size()
 }
@@ -97,47 +110,82 @@ func (w *heldWriter) Size() int {
 // Unwrap supports http.ResponseController.
 func (w *heldWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// hold begins the response, unless it has begun.
+// hold begins the response.
 func (w *heldWriter) hold() {
-	if !w.holding {
-		w.holding = true
-		w.failure.record()
+	isLate := !w.deadline.IsZero() && !time.Now().Before(w.deadline)
+	w.held = &heldResponse{header: w.Header().Clone(), isLate: isLate}
+	w.failure.record()
+}
+
+// isHolding reports whether a response is held. It first drops a 200 without a body, if that was
+// late or the handlers have failed. Otherwise:
+//
+//  1. A handler calls Context.Error, or gives up at its timeout. It sends nothing.
+//  2. Gin's compressor writes an empty body, which implies 200.
+//  3. Nobody can send 500 or 504, and the client finds a success or an empty document.
+func (w *heldWriter) isHolding() bool {
+	if w.held == nil {
+		return false
 	}
+	isEmptySuccess := w.held.size == 0 && w.Status() == http.StatusOK
+	if isEmptySuccess && (w.held.isLate || w.failure.hasOccurred()) {
+		w.held = nil
+	}
+	return w.held != nil
+}
+
+func (w *heldWriter) heldBytes() int {
+	if w.held == nil {
+		return 0
+	}
+	return w.held.size
+}
+
+// hasFailed reports whether the client must not take the response for a success. For a read, that
+// is so only if its body is cut short. Gin calls Context.Error and Context.Abort when it cannot
+// render the rest of a body.
+func (w *heldWriter) hasFailed() bool {
+	if w.isWrite {
+		return w.failure.hasOccurred()
+	}
+	return w.Size() > 0 && len(w.c.Errors) > w.errorsAtStatus && w.c.IsAborted()
 }
 
 // releaseEarly sends what is held, although the handlers have not returned.
 func (w *heldWriter) releaseEarly() {
-	w.failure.record()
-	w.release(w.failure.hasOccurred())
+	if !w.released {
+		w.failure.record()
+		w.release(w.hasFailed())
+	}
 }
 
-// release sends what is held. If the write has failed, only an error status keeps the token.
+// release sends what is held. After a failure, only an error status keeps the token.
 func (w *heldWriter) release(failed bool) {
-	if w.released {
-		return
-	}
-	if failed && w.Status() < http.StatusBadRequest {
+	losesToken := failed && w.Status() < http.StatusBadRequest
+	if losesToken {
 		w.Header().Del(httpfence.TokenHeader)
 	}
-	switch {
-	case len(w.body) > 0:
-		_, _ = w.ResponseWriter.Write(w.body) // a broken connection also fails any later write
-	case w.holding:
-		w.ResponseWriter.WriteHeaderNow()
+	if w.isHolding() {
+		if losesToken {
+			w.held.header.Del(httpfence.TokenHeader)
+		}
+		w.held.sendTo(w.ResponseWriter)
 	}
-	w.holding = false
-	w.body = nil
+	w.held = nil
 	w.released = true
 }
 
-// finish releases the response after the handlers have ended. It aborts one that has confirmed the
-// write before that failed.
+// finish releases the response after the handlers have ended. After a failure, it aborts one that
+// has confirmed the write, and one with a part of a read's body.
 func (w *heldWriter) finish(failed bool) {
 	hasToken := w.Header().Get(httpfence.TokenHeader) != ""
 	sent := w.released || w.ResponseWriter.Written() // Engine.HandleContext bypasses w
-	confirmed := sent && hasToken && w.Status() < http.StatusBadRequest
-	if failed && confirmed {
+	confirmed := sent && hasToken
+	hasPartOfRead := !w.isWrite && w.Size() > 0
+	if failed && w.Status() < http.StatusBadRequest && (confirmed || hasPartOfRead) {
 		_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(pastDeadline) // may be unsupported
 	}
-	w.release(failed)
+	if !w.released {
+		w.release(failed)
+	}
 }
