@@ -72,11 +72,10 @@ func (c Cluster) Diagnose() Diagnosis {
 	}
 	if problem := c.replicaProblem(); problem != "" {
 		return Diagnosis{
-			Health:  Degraded,
-			Problem: problem,
-			Effect:  c.describeTolerance(),
-			NextStep: "stop no other member; if this lasts, repair or restart the affected member; " +
-				"if that member stays down, start another process to replace it; see docs/runbooks/cluster.md",
+			Health:   Degraded,
+			Problem:  problem,
+			Effect:   c.describeTolerance(),
+			NextStep: "stop no other member; " + c.repairAdvice() + "; see docs/runbooks/cluster.md",
 		}
 	}
 	if len(c.Warnings) > 0 {
@@ -105,6 +104,47 @@ func (c Cluster) replicaProblem() string {
 		}
 	}
 	return ""
+}
+
+// repairAdvice says how a degraded cluster becomes healthy, and whether that needs an operator.
+func (c Cluster) repairAdvice() string {
+	const repair = "if this lasts, repair or restart the affected member"
+	var down []Member // and not being exchanged yet
+	var exchanges []string
+	for _, m := range c.Members {
+		switch {
+		case m.Problem == "":
+		case m.Exchange != "":
+			exchanges = append(exchanges, m.Exchange)
+		case m.State != MemberActive && m.State != MemberReplacing: // no spare replaces those
+			down = append(down, m)
+		}
+	}
+	if len(down) == 0 && len(exchanges) > 0 {
+		return "a spare is taking over (" + strings.Join(exchanges, "; ") + ")"
+	}
+	if len(down) == 0 {
+		return repair
+	}
+
+	isRemoved := slices.ContainsFunc(c.Pending, func(p PendingStep) bool {
+		return p.Node == down[0].ID && p.Action == "remove member"
+	})
+	needsCommand := c.AutoRepair.Disabled && !isRemoved
+	command := fmt.Sprintf("run `palisadectl member remove %s`, because automatic repair is off", c.Label(down[0].ID))
+	hasSpares := len(c.Spares) >= len(down)
+	var replacement string
+	switch {
+	case needsCommand && hasSpares:
+		replacement = command
+	case needsCommand:
+		replacement = "start another process, and " + command
+	case hasSpares:
+		replacement = "a spare will take over"
+	default:
+		replacement = "start another process to replace it"
+	}
+	return repair + "; if that member stays down, " + replacement
 }
 
 // describeTolerance says what the next failure would cost. Every group must have a quorum.

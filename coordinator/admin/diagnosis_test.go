@@ -28,3 +28,28 @@ func TestDiagnose_SaysWhetherAnotherMemberMayFail(t *testing.T) {
 		require.Contains(t, c.Diagnose().Effect, want)
 	}
 }
+
+func TestDiagnose_SaysWhoReplacesMember(t *testing.T) {
+	down := Member{ID: 3, Name: "c", State: MemberDown, Problem: "c is unreachable"}
+	outgoing := Member{ID: 2, State: MemberLeaving, Problem: "b is unreachable", Exchange: "d replaces b"}
+	stalled := Member{ID: 3, State: MemberActive, Problem: "c is stalled"}
+	spare := []Member{{ID: 4}}
+	off := AutoRepair{Disabled: true}
+	removal := []PendingStep{{Node: 3, Action: "remove member"}}
+	for _, tt := range []struct {
+		cluster Cluster
+		want    string
+	}{
+		{Cluster{Members: []Member{down}}, "stays down, start another process to replace it"},
+		{Cluster{Members: []Member{down}, Spares: spare}, "stays down, a spare will take over"},
+		{Cluster{Members: []Member{down, down}, Spares: spare}, "stays down, start another process to replace it"},
+		{Cluster{Members: []Member{outgoing}}, "stop no other member; a spare is taking over (d replaces b)"},
+		{Cluster{Members: []Member{outgoing, down}}, "stays down, start another process to replace it"},
+		{Cluster{Members: []Member{down}, Spares: spare, AutoRepair: off}, "stays down, run `palisadectl member remove c`"},
+		{Cluster{Members: []Member{down}, AutoRepair: off}, "start another process, and run `palisadectl member remove c`"},
+		{Cluster{Members: []Member{down}, AutoRepair: off, Pending: removal}, "stays down, start another process to replace it"},
+		{Cluster{Members: []Member{stalled}, Spares: spare}, "restart the affected member; see"},
+	} {
+		require.Contains(t, tt.cluster.Diagnose().NextStep, tt.want)
+	}
+}
