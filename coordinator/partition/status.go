@@ -2,7 +2,10 @@ package partition
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/palisade-go/palisade/coordinator"
 )
@@ -37,6 +40,106 @@ type ProcessStatus struct {
 	Share int
 	// Owned lists the partitions that they own, in order.
 	Owned []int
+}
+
+// Note says what is unusual about one of s.Processes, or returns "". The text never contains the
+// process's value, and its wording may change.
+func (s Status) Note(p ProcessStatus) string {
+	switch {
+	case p.Count == 0:
+		return "does not use package partition"
+	case p.Count != s.Count:
+		return fmt.Sprintf("has another count, %d", p.Count)
+	case p.Starts == 0:
+		return "has left the roster"
+	case p.Starts > 1:
+		return fmt.Sprintf("%d starts have this name and value", p.Starts)
+	case len(p.Owned) < p.Share:
+		return "below its share"
+	}
+	return ""
+}
+
+// An UnownedGroup lists the partitions that have no owner for the same reason.
+type UnownedGroup struct {
+	// State is "free" if nothing locks their keys. Otherwise it is "revoked", "other-count",
+	// "min-hold", "lock-delay", "detached", "shared" or "semaphore".
+	State      string
+	Process    coordinator.Process // that locks the keys; zero if they are free
+	Partitions []int               // in order
+}
+
+// UnownedGroups divides s.Unowned by state and process. The groups are in the order of their first
+// partitions.
+func (s Status) UnownedGroups() []UnownedGroup {
+	type cause struct {
+		state   string
+		process coordinator.Process
+	}
+	var groups []UnownedGroup
+	index := map[cause]int{}
+	for _, p := range s.Unowned {
+		c := cause{state: "free"}
+		if h, isLocked := s.Locked[p]; isLocked {
+			c = cause{unownedState(h), h.Process}
+		}
+		if _, ok := index[c]; !ok {
+			index[c] = len(groups)
+			groups = append(groups, UnownedGroup{State: c.state, Process: c.process})
+		}
+		group := &groups[index[c]]
+		group.Partitions = append(group.Partitions, p)
+	}
+	return groups
+}
+
+// unownedState says why h, which locks a partition's key, is not its owner.
+func unownedState(h coordinator.Holder) string {
+	switch {
+	case h.Delay == coordinator.DelayMinHold:
+		return "min-hold"
+	case h.Delay != 0:
+		return h.Delay.String()
+	case h.Revoked:
+		return "revoked"
+	case h.Access.Mode != coordinator.ModeExclusive:
+		return h.Access.Mode.String()
+	}
+	return "other-count"
+}
+
+// Ranges formats g.Partitions as in "0-3 7".
+func (g UnownedGroup) Ranges() string {
+	var ranges []string
+	numbers := g.Partitions
+	for len(numbers) > 0 {
+		length := 1
+		for length < len(numbers) && numbers[length] == numbers[0]+length {
+			length++
+		}
+		text := strconv.Itoa(numbers[0])
+		if length > 1 {
+			text += "-" + strconv.Itoa(numbers[length-1])
+		}
+		ranges = append(ranges, text)
+		numbers = numbers[length:]
+	}
+	return strings.Join(ranges, " ")
+}
+
+// NameOf returns the name of the set that would use key for its roster or for a partition. It
+// reports false for any other key, and does not check that a process runs the set.
+func NameOf(key string) (name string, ok bool) {
+	parent, _, _ := strings.CutLast(key, "/")
+	grandparent, _, _ := strings.CutLast(parent, "/")
+	if s := (&Set{name: parent}); s.name != "" && key == s.rosterKey() {
+		return s.name, true
+	}
+	s := &Set{name: grandparent}
+	if _, isPartition := s.partitionAt(key); s.name != "" && isPartition {
+		return s.name, true
+	}
+	return "", false
 }
 
 // Describe returns the status of the set with the given name, for a tool that does not know its

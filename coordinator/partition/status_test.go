@@ -78,3 +78,21 @@ func TestSummarize(t *testing.T) {
 		require.Equal(t, tt.want, got, name)
 	}
 }
+
+func TestNameOf(t *testing.T) {
+	for key, want := range map[string]string{
+		"orders/roster":             "orders",
+		"orders/partition/7":        "orders",
+		"a/partition/1/partition/0": "a/partition/1",
+		"a/partition/roster":        "a/partition",
+		"orders/partition/07":       "",
+		"orders/partition/":         "",
+		"orders/other/7":            "",
+		"/roster":                   "",
+		"7":                         "",
+	} {
+		name, ok := NameOf(key)
+		require.Equal(t, want, name, key)
+		require.Equal(t, want != "", ok, key)
+	}
+}

@@ -1,11 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -80,6 +79,9 @@ type partitionsView struct {
 	Count     int           `json:"count"`
 	Processes []ownerView   `json:"processes"`
 	Unowned   []unownedView `json:"unowned"`
+
+	status partition.Status
+	label  func(coordinator.Process) string
 }
 
 // ownerView mirrors partition.ProcessStatus.
@@ -99,18 +101,14 @@ type ownerView struct {
 
 // unownedView describes a partition without an owner.
 type unownedView struct {
-	Partition int `json:"partition"`
-	unownedCause
-}
-
-type unownedCause struct {
-	State   string `json:"state"`
-	Process string `json:"process,omitzero"` // that keeps the key locked
+	Partition int    `json:"partition"`
+	State     string `json:"state"`
+	Process   string `json:"process,omitzero"` // that keeps the key locked
 }
 
 func newPartitionsView(name string, status partition.Status) partitionsView {
-	v := partitionsView{Name: name, Count: status.Count, Unowned: []unownedView{}}
 	label := processLabeler(status.Processes)
+	v := partitionsView{Name: name, Count: status.Count, Unowned: []unownedView{}, status: status, label: label}
 	for _, p := range status.Processes {
 		v.Processes = append(v.Processes, ownerView{
 			Process: label(p.Process), Node: p.Process.Node, Client: p.Process.Client, Instance: p.Process.Instance,
@@ -118,18 +116,18 @@ func newPartitionsView(name string, status partition.Status) partitionsView {
 			Starts: p.Starts, Share: p.Share, Owned: len(p.Owned), Partitions: append([]int{}, p.Owned...),
 		})
 	}
-	for _, p := range status.Unowned {
-		cause := unownedCause{State: "free"}
-		if h, locked := status.Locked[p]; locked {
-			cause = unownedCause{State: unownedState(h), Process: label(h.Process)}
+	for _, group := range status.UnownedGroups() {
+		process := label(group.Process)
+		for _, p := range group.Partitions {
+			v.Unowned = append(v.Unowned, unownedView{Partition: p, State: group.State, Process: process})
 		}
-		v.Unowned = append(v.Unowned, unownedView{p, cause})
 	}
+	slices.SortFunc(v.Unowned, func(a, b unownedView) int { return cmp.Compare(a.Partition, b.Partition) })
 	return v
 }
 
 // processLabeler returns a function that names a process. Like admin.Cluster.Label, it adds the ID
-// to a name that several members have.
+// to a name that several members have. The zero Process has no name.
 func processLabeler(processes []partition.ProcessStatus) func(coordinator.Process) string {
 	nodesByName := map[string][]coordinator.NodeID{}
 	for _, p := range processes {
@@ -137,6 +135,9 @@ func processLabeler(processes []partition.ProcessStatus) func(coordinator.Proces
 		nodesByName[name] = append(nodesByName[name], p.Process.Node)
 	}
 	return func(p coordinator.Process) string {
+		if p == (coordinator.Process{}) {
+			return ""
+		}
 		isOther := func(node coordinator.NodeID) bool { return node != p.Node }
 		if slices.ContainsFunc(nodesByName[p.String()], isOther) {
 			return fmt.Sprintf("%v#%d", p, p.Node)
@@ -145,35 +146,7 @@ func processLabeler(processes []partition.ProcessStatus) func(coordinator.Proces
 	}
 }
 
-// unownedState says why h, which locks a partition's key, is not its owner.
-func unownedState(h coordinator.Holder) string {
-	switch {
-	case h.Delay != 0 || h.Revoked:
-		return holderState(h)
-	case h.Access.Mode != coordinator.ModeExclusive:
-		return h.Access.Mode.String()
-	}
-	return "other-count"
-}
-
 func (v partitionsView) hasOtherCount(p ownerView) bool { return p.Count != 0 && p.Count != v.Count }
-
-// note explains what is unusual about p, if anything is.
-func (v partitionsView) note(p ownerView) string {
-	switch {
-	case p.Count == 0:
-		return "does not use package partition"
-	case v.hasOtherCount(p):
-		return fmt.Sprintf("has another count, %d", p.Count)
-	case p.Starts == 0:
-		return "has left the roster"
-	case p.Starts > 1:
-		return fmt.Sprintf("%d starts have this name and value", p.Starts)
-	case p.Owned < p.Share:
-		return "below its share"
-	}
-	return ""
-}
 
 func (v partitionsView) render(t table) {
 	t.row("Name:", v.Name)
@@ -181,8 +154,8 @@ func (v partitionsView) render(t table) {
 	t.row("Without an owner:", len(v.Unowned))
 	t.row()
 	t.row("PROCESS", "VALUE", "OWNED", "SHARE", "NOTE")
-	for _, p := range v.Processes {
-		t.row(p.Process, p.Value, p.Owned, p.Share, v.note(p))
+	for _, p := range v.status.Processes {
+		t.row(v.label(p.Process), p.Value, len(p.Owned), p.Share, v.status.Note(p))
 	}
 	t.row()
 	t.row("OWNED counts leases. It does not show whether their work succeeds.")
@@ -190,35 +163,9 @@ func (v partitionsView) render(t table) {
 		return
 	}
 
-	var causes []unownedCause
-	partitions := map[unownedCause][]int{}
-	for _, u := range v.Unowned {
-		if partitions[u.unownedCause] == nil {
-			causes = append(causes, u.unownedCause)
-		}
-		partitions[u.unownedCause] = append(partitions[u.unownedCause], u.Partition)
-	}
 	t.row()
 	t.row("STATE", "LOCKED BY", "PARTITIONS WITHOUT AN OWNER")
-	for _, cause := range causes {
-		t.wrappedRow(reasonWidth, cause.State, cause.Process, formatRanges(partitions[cause]))
+	for _, group := range v.status.UnownedGroups() {
+		t.wrappedRow(reasonWidth, group.State, v.label(group.Process), group.Ranges())
 	}
-}
-
-// formatRanges formats ascending numbers as in "0-3 7".
-func formatRanges(numbers []int) string {
-	var ranges []string
-	for len(numbers) > 0 {
-		length := 1
-		for length < len(numbers) && numbers[length] == numbers[0]+length {
-			length++
-		}
-		text := strconv.Itoa(numbers[0])
-		if length > 1 {
-			text += "-" + strconv.Itoa(numbers[length-1])
-		}
-		ranges = append(ranges, text)
-		numbers = numbers[length:]
-	}
-	return strings.Join(ranges, " ")
 }
