@@ -11,7 +11,8 @@ import (
 
 // The texts of these errors are the bodies of 403 responses.
 var (
-	errDenied      = errors.New("forbidden")
+	errDenied = errors.New("forbidden: you are not signed in, or may not see this page. " +
+		"Sign in again, or ask the operator of this service for access")
 	errNoAuthorize = errors.New("forbidden: the dashboard shows lock keys, so by default it serves nobody. " +
 		"To admit callers, set Authorize in dashboard.Options, which is the field Dashboard of observe.Options. " +
 		"If no proxy runs on this machine or in this pod, set it to dashboard.LocalOnly, which admits localhost and kubectl port-forward")

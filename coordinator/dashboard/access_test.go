@@ -17,7 +17,7 @@ import (
 )
 
 // keyPaths are the paths that can show keys.
-var keyPaths = []string{"/", "/json", "/key?key=k", "/json/key?key=k", "/find", "/json/find"}
+var keyPaths = []string{"/", "/json", "/key?key=k", "/json/key?key=k", "/find", "/json/find", "/partitions?name=s", "/json/partitions?name=s"}
 
 func respond(d *Dashboard, r *http.Request) *httptest.ResponseRecorder {
 	response := httptest.NewRecorder()

@@ -214,3 +214,15 @@ func TestBrowser_ShrinksSectionAgain(t *testing.T) {
 		assert.Equal(t, "true 0", reportedText(t, address, 4*time.Second, "--window-size=1600,900"), name)
 	}
 }
+
+func TestBrowser_ShowsRunningVotersOnPhone(t *testing.T) {
+	testutil.Integration(t)
+	s := newSite(t, 3, Options{}, realTime)
+	s.Node(3).Kill()
+	s.awaitState(1, "The cluster is degraded")
+	seen := s.reportedAtWidth(t, phoneWidth, "", `
+		const cell = document.querySelector("#groups td.bad");
+		cell.closest("section").scrollIntoView({ block: "center" });
+		report(readableText(cell));`)
+	require.Equal(t, "2 of 3", seen)
+}

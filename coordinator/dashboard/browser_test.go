@@ -295,12 +295,26 @@ func TestBrowser_ExplainsFailedUpdate(t *testing.T) {
 		`new Response("<h1>Log in</h1>")`:                      "another page has answered. Your login may have expired",
 		`new Response("", { status: 502 })`:                    "reports error 502. If this lasts, open the dashboard of another process.",
 		`Promise.reject(new DOMException("", "TimeoutError"))`: "did not answer within 10 s. If this lasts",
-		`Promise.reject(new TypeError("Failed to fetch"))`:     "Check your connection, and reload the page.",
+		`Promise.reject(new TypeError("Failed to fetch"))`:     "cannot be reached. Open the dashboard of another process",
 	} {
 		script := "window.fetch = async () => " + result + ";" + reportTextAt(6*time.Second)
 		address, _ := serveWithScript(t, New(localOnly), "", script, nil)
 		assert.Contains(t, reportedText(t, address, 7*time.Second), want)
 	}
+}
+
+func TestBrowser_NamesProcessThatHasAnswered(t *testing.T) {
+	testutil.Integration(t)
+	s := newSite(t, 3, Options{}, realTime)
+	failOver := func(load int64) bool {
+		if load == 2 {
+			s.dashboard.Attach(s.coordinator(2))
+		}
+		return true
+	}
+	const script = `setTimeout(() => report(document.title + " | " + document.querySelector("h1").innerText), 3000);`
+	address, _ := serveWithScript(t, s.dashboard, "", script, failOver)
+	require.Regexp(t, `node-2 \| .* node-2$`, reportedText(t, address, 5*time.Second))
 }
 
 func TestBrowser_KeepsUnchangedAlert(t *testing.T) {

@@ -1,5 +1,5 @@
 // Package dashboard serves a read-only web UI that shows lock holders, wait
-// queues, deadlocks, lost leases, the membership and the Raft groups.
+// queues, deadlocks, lost leases, the owners of partitions, the membership and the Raft groups.
 //
 //	d := dashboard.New(dashboard.Options{Authorize: isOperator})
 //	cfg.Observers = append(cfg.Observers, d)
@@ -22,16 +22,17 @@
 // diagnosis of palisadectl status, from its own view of the cluster. Pages update every
 // two seconds. When the data was requested over five seconds ago, its time and age replace those
 // lines. That warning, and a banner for every state but healthy, stay in view when the page is
-// scrolled.
+// scrolled. For up to ten seconds, a process that is not ready yet says only that it is starting.
 //
 // The pages and their JSON show keys and request IDs, so nobody gets them until
 // [Options.Authorize] is set.
 //
 // # Endpoints
 //
-//	/      /json       overview; accepts sort (age, waiters, expiry, key), page and range (1m, 10m, 1h)
-//	/key   /json/key   one key, named by ?key= or ?hex=; accepts page and linearizable
-//	/find  /json/find  keys that start with prefix and contain q, in any case; both are optional
+//	/            /json             overview; accepts sort (age, waiters, expiry, key), page and range (1m, 10m, 1h)
+//	/key         /json/key         one key, named by ?key= or ?hex=; accepts page and linearizable
+//	/find        /json/find        keys that start with prefix and contain q, in any case; both are optional
+//	/partitions  /json/partitions  one set of package partition, named by ?name=
 //
 // The parameters hex and prefix_hex give a key and a prefix in hexadecimal.
 //
@@ -51,6 +52,10 @@
 // first 50,000 others, for at most two seconds in all. It shows 100 matches and counts
 // all of them by holder. It says if it has left keys out. A key's page reads at most
 // the first 10,000 waiters.
+//
+// The viewers of a set of partitions share one call of partition.Describe in the same way as a
+// scan. It needs a quorum in every group, and is limited to five seconds. Eight sets are read at a
+// time.
 package dashboard
 
 import (
@@ -87,7 +92,8 @@ type Options struct {
 	// a function that returns nil.
 	Authorize func(*http.Request) error
 	// ShowMetadata displays the metadata of leases and waiters, which is hidden by
-	// default because it may be sensitive.
+	// default because it may be sensitive. That includes the values that processes pass to
+	// partition.Set.Run.
 	ShowMetadata bool
 }
 
@@ -100,6 +106,7 @@ type Dashboard struct {
 	options   Options
 	attached  atomic.Pointer[attachment]
 	scanCache scanCache
+	sets      setCache
 	limiter   limiter
 
 	mu     sync.Mutex
@@ -188,6 +195,8 @@ func (d *Dashboard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		d.serveKey(w, r, query, path == "/json/key")
 	case "/find", "/json/find":
 		d.serveSearch(w, r, query, path == "/json/find")
+	case "/partitions", "/json/partitions":
+		d.serveSet(w, r, query.Get("name"), path == "/json/partitions")
 	case "/json":
 		writeJSON(w, http.StatusOK, d.view(r.Context(), time.Now(), parseListOptions(query)))
 	default:
@@ -249,6 +258,30 @@ func (d *Dashboard) serveSearch(w http.ResponseWriter, r *http.Request, query ur
 	}
 	result.Health = d.health()
 	render(w, status, "find", result)
+}
+
+func (d *Dashboard) serveSet(w http.ResponseWriter, r *http.Request, name string, asJSON bool) {
+	v, err := d.describeSet(r.Context(), name)
+	status := http.StatusOK
+	switch {
+	case errors.Is(err, coordinator.ErrInvalid):
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	case err != nil && asJSON:
+		serveUnavailable(w, fmt.Errorf("cannot read the set: %w", err))
+		return
+	case err != nil: // as in serveKey
+		status = http.StatusServiceUnavailable
+		v = setDetails{Name: name, Problem: "cannot read the set: " + err.Error()}
+	case v.Count == 0:
+		status = http.StatusNotFound
+	}
+	if asJSON {
+		writeJSON(w, status, v)
+		return
+	}
+	v.Health = d.health()
+	render(w, status, "partitions", v)
 }
 
 func serveUnavailable(w http.ResponseWriter, err error) {

@@ -791,6 +791,7 @@ func TestDashboard_AuthorizationAndHeaders(t *testing.T) {
 		body, err := io.ReadAll(resp.Body)
 		require.NoError(t, err)
 		require.NotContains(t, string(body), "secret")
+		require.Contains(t, string(body), "Sign in again, or ask the operator")
 		for _, method := range []string{http.MethodPost, http.MethodPut, http.MethodDelete, http.MethodPatch, http.MethodOptions} {
 			resp := do(method, path, "right")
 			require.Equal(t, http.StatusMethodNotAllowed, resp.StatusCode, path)

@@ -2,7 +2,9 @@ package dashboard
 
 import (
 	"cmp"
+	"errors"
 	"slices"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
@@ -13,6 +15,11 @@ import (
 const notOpen = "not open yet: if this lasts, look in the program's log for an error from `Open` or `Connect`, " +
 	"and check that the dashboard is among its `Observers`"
 
+var errNotOpen = errors.New("node is not open yet")
+
+// maxStartTime is how long after Open or Connect a process can count as starting.
+const maxStartTime = 10 * time.Second
+
 // health is what a process knows about its ability to take locks. The dashboard draws no
 // conclusions of its own. It shows the errors of the probes, and the diagnosis of palisadectl
 // status.
@@ -20,6 +27,8 @@ type health struct {
 	status coordinator.Status
 	member coordinator.MemberStatus // zero on a client
 	done   bool                     // the Coordinator has closed or stopped
+
+	starting bool // see isStarting
 
 	availableErr, liveErr error
 	// unavailable lists the groups in which no member has served this process for about three
@@ -45,7 +54,31 @@ func readHealth(a *attachment) health {
 	if h.member.StorageErr == nil { // otherwise the member no longer checks its peers
 		h.cluster = admin.DescribeLocal(a.node)
 	}
+	h.starting = h.isStarting(time.Since(a.since))
+	if h.starting {
+		h.cluster = admin.Cluster{}
+	}
 	return h
+}
+
+// isStarting reports whether the process is new, is not ready, and knows of no fault. Its view of
+// the cluster is then not shown. Otherwise:
+//
+//  1. A spare starts, and learns the membership from the first member that answers.
+//  2. It has no report of the others yet, so it counts them as unreachable.
+//  3. Its page says that the cluster has no quorum, and blames healthy members.
+func (h health) isStarting(uptime time.Duration) bool {
+	hasFailed := h.done || h.liveErr != nil || h.member.StorageErr != nil
+	knowsOfFault := !h.status.Outage.IsZero() || h.cluster.Diagnose().Health == admin.Unsafe
+	if uptime >= maxStartTime || hasFailed || knowsOfFault {
+		return false
+	}
+	if h.member.CatchUpErr != nil || errors.Is(h.member.Err, coordinator.ErrNotMember) {
+		return true
+	}
+	peerHasFailed := slices.ContainsFunc(h.status.Peers, func(p coordinator.PeerStatus) bool { return p.Err != nil })
+	isConnecting := errors.Is(h.availableErr, coordinator.ErrUnavailable) && len(h.unavailable) == 0
+	return isConnecting && !peerHasFailed
 }
 
 // leaderlessGroups returns the groups that have lost their leader, or that node cannot reach.
@@ -63,8 +96,12 @@ func leaderlessGroups(node *coordinator.Coordinator) map[int]bool {
 }
 
 // problems returns the errors of Available and Live. If the process is available, it includes what
-// keeps its own replicas from voting, which is otherwise a part of the first error.
+// keeps its own replicas from voting, which is otherwise a part of the first error. For a process
+// that is starting, it returns only what that waits for.
 func (h health) problems() []string {
+	if h.starting {
+		return []string{h.describeStart()}
+	}
 	problems := []string{}
 	first := cmp.Or(h.availableErr, h.member.StorageErr, h.member.Err, h.member.CatchUpErr)
 	for _, err := range []error{first, h.liveErr} {
@@ -73,6 +110,18 @@ func (h health) problems() []string {
 		}
 	}
 	return problems
+}
+
+// describeStart says what a process that is starting waits for. It omits CatchUpErr, which can
+// blame a member that has not answered yet.
+func (h health) describeStart() string {
+	switch {
+	case h.status.Member == nil:
+		return "not connected to any member yet"
+	case h.member.Err != nil:
+		return h.member.Err.Error()
+	}
+	return "waiting to catch up with the cluster"
 }
 
 // diagnosis returns the health of the cluster, or nil if the process does not know it.

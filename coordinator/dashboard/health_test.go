@@ -48,6 +48,9 @@ func TestHealth_NoQuorum(t *testing.T) {
 		require.Contains(t, section(page, "members"), "Last error of node-3:")
 
 		s.Node(2).Kill()
+		s.awaitState(1, "The cluster is unavailable")
+		_, _, page = get(s.dashboard, "")
+		require.NotContains(t, page, "can take locks", "before Available has noticed the outage")
 		s.awaitState(1, `no quorum with 1 of 3 voters.*The cluster is unavailable.*no answer from node-2:7400 \(last known as node-2\), node-3:7400.*may be cut off`)
 		require.Regexp(t, "no quorum with 1 of 3 voters: see `palisadectl status`; cannot reach node-2: .*node-3", s.coordinator(1).Available().Error())
 		s.awaitState(client, `This process:.*cannot reach a leader with a quorum`)
@@ -178,6 +181,68 @@ func TestHealth_SpareHasNoProblem(t *testing.T) {
 		_, _, page := get(s.dashboard, "")
 		require.Contains(t, page, "<small>handover</small></dt><dd>1</dd>")
 		require.NotContains(t, page, "<th>Repair</th>", "a handover is only counted")
+	})
+}
+
+func TestHealth_SpareIsStarting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const latency = 50 * time.Millisecond
+		s := newSite(t, 3, Options{})
+		s.awaitState(1, "The cluster is healthy")
+		spare := s.AddNode()
+		spare.Kill()
+		for member := 1; member <= 3; member++ {
+			delay := time.Duration(member) * latency
+			s.Delay(member, spare.ID(), delay, delay)
+		}
+		spare.Restart()
+		d := dashboardOf(spare.Coordinator())
+
+		page := renderPage(t, "banners", d.health())
+		require.Contains(t, page, "is starting")
+		for start := time.Now(); !strings.Contains(page, "The cluster is healthy"); time.Sleep(latency / 2) {
+			require.Less(t, time.Since(start), maxStartTime)
+			page = renderPage(t, "banners", d.health()) + renderPage(t, "health", d.health())
+			require.NotRegexp(t, `class="(alert|problem)\b|is unreachable`, page)
+		}
+	})
+}
+
+func TestHealth_StartHidesNoFault(t *testing.T) {
+	fault := errors.New("a fault")
+	starting := health{availableErr: coordinator.ErrUnavailable, member: coordinator.MemberStatus{CatchUpErr: errors.New("waiting")}}
+	require.True(t, starting.isStarting(0))
+	require.False(t, starting.isStarting(maxStartTime))
+	for name, change := range map[string]func(*health){
+		"closed":         func(h *health) { h.done = true },
+		"not live":       func(h *health) { h.liveErr = fault },
+		"storage":        func(h *health) { h.member.StorageErr = fault },
+		"outage":         func(h *health) { h.status.Outage.Problem = "data is lost" },
+		"second cluster": func(h *health) { h.cluster.Warnings = []admin.Warning{{Kind: admin.WarningSecondCluster}} },
+		"client without a member": func(h *health) {
+			h.member = coordinator.MemberStatus{}
+			h.status.Peers = []coordinator.PeerStatus{{Err: fault}}
+		},
+	} {
+		h := starting
+		change(&h)
+		assert.False(t, h.isStarting(0), name)
+	}
+}
+
+func TestHealth_SaysThatSpareTakesOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{})
+		spare := s.AddNode().ID()
+		s.awaitState(spare, "This spare can take locks")
+		time.Sleep(10 * time.Second) // until the members have its report
+		s.Node(3).Kill()
+		s.awaitState(1, "a spare will take over")
+		s.awaitState(spare, "a spare will take over")
+		for member := 1; member <= 2; member++ {
+			s.Delay(member, spare, 200*time.Millisecond, 200*time.Millisecond) // prolongs the exchange
+		}
+		s.awaitState(1, `a spare is taking over \(node-4 replaces node-3`)
 	})
 }
 

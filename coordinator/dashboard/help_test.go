@@ -58,6 +58,7 @@ func fullPages(t *testing.T) map[string]string {
 		"member":   renderPage(t, "main", member),
 		"key":      renderPage(t, "key", keyDetails{keyRow: keys[0], InUse: true, Leases: []leaseRow{lease}}),
 		"detached": renderPage(t, "key", keyDetails{keyRow: keyRow{Remaining: 1}, InUse: true}),
+		"set":      renderPage(t, "partitions", setDetails{Count: 1, ShowValues: true, Unowned: []unownedRow{{}}}),
 		"find":     renderPage(t, "find", searchResult{Keys: keys, Matches: 1}),
 	}
 }

@@ -94,6 +94,16 @@ function updateLines(current, next) {
   }
 }
 
+// Names the process that has answered. Behind a proxy, that can change with any update.
+function updateHeading(page) {
+  const heading = document.querySelector("h1");
+  const next = page.querySelector("h1");
+  document.title = page.title;
+  if (!heading.isEqualNode(next)) {
+    heading.replaceChildren(...next.childNodes);
+  }
+}
+
 // Reports whether replacing element would lose the user's selection.
 function isSelected(element) {
   const selection = document.getSelection();
@@ -249,12 +259,12 @@ function describeResponse(response) {
 }
 
 // Says what to do about an error of fetch. A redirect to a login page on another host looks like a
-// failure of the network.
+// failure of the network. The advice is not to reload, which would discard the last known state.
 function describeFetchError(error) {
   if (error.name === "TimeoutError") {
     return `the process did not answer within ${formatAge(timeoutMs)}. ${tryAnother}`;
   }
-  return "the process cannot be reached, or your login has expired. Check your connection, and reload the page.";
+  return "the process cannot be reached. Open the dashboard of another process, or sign in again if your login has expired.";
 }
 
 // Returns the current version of the page. The message of its error is for the user.
@@ -286,6 +296,7 @@ async function refresh(requested) {
       return;
     }
     const restoreFocus = saveFocus();
+    updateHeading(fresh);
     updateLines(health, fresh.getElementById("health"));
     updateLines(banner, fresh.getElementById("banner"));
     for (const old of document.querySelectorAll("[data-live]")) {

@@ -18,7 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
-// templates defines the pages "main", "key" and "find".
+// templates defines the pages "main", "key", "find" and "partitions".
 var templates = template.Must(template.New("page.html").Funcs(template.FuncMap{
 	"text": quoteIfNeeded, "duration": formatSeconds, "clock": formatTime, "bytes": formatBytes, "charts": charts,
 	"hex": func(s string) string { return hex.EncodeToString([]byte(s)) },
@@ -32,9 +32,10 @@ var templates = template.Must(template.New("page.html").Funcs(template.FuncMap{
 	"pages": nearbyPages, "percent": percent, "ranges": func() []timeRange { return ranges },
 }).ParseFS(files, "page.html", "help.html"))
 
-// Leaderless reports whether any of the keys is in a group with no known leader.
+// Leaderless reports whether any of the keys is in a group with no known leader. A process that is
+// starting has not learned the leaders yet.
 func (v overview) Leaderless(keys keyRows) bool {
-	return slices.ContainsFunc(v.Groups, func(g groupView) bool {
+	return !v.Node.Starting && slices.ContainsFunc(v.Groups, func(g groupView) bool {
 		return g.Leader == 0 && slices.ContainsFunc(keys, func(k keyRow) bool { return k.Group == g.ID })
 	})
 }
@@ -65,6 +66,8 @@ func (v overview) Banner() *banner {
 	}
 	clusterText := fmt.Sprintf("The cluster is %v.", cluster)
 	switch {
+	case v.Node.Starting:
+		return &banner{Text: fmt.Sprintf("This %s is starting.", v.Role()), Class: "warning"}
 	case cluster == admin.Unavailable || cluster == admin.Unsafe:
 		return &banner{Text: clusterText, Class: "problem"}
 	case v.Node.availableErr != nil:
@@ -76,6 +79,15 @@ func (v overview) Banner() *banner {
 		return &banner{Text: clusterText, Class: "warning"}
 	}
 	return nil
+}
+
+// KnowsOfOutage reports whether the process or the cluster cannot grant locks safely. The health
+// lines then have no good news. Each source needs seconds to notice what the other has found.
+func (v overview) KnowsOfOutage() bool {
+	if d := v.Diagnosis; d != nil && (d.Health == admin.Unavailable || d.Health == admin.Unsafe) {
+		return true
+	}
+	return errors.Is(v.Node.availableErr, coordinator.ErrUnavailable)
 }
 
 // summarizeUnavailable returns the cause of an error of Coordinator.Available in a few words. The
@@ -157,15 +169,6 @@ const rightToLeftLetter = `(?:[^\PL\P{Arabic}]|[^\PL\P{Hebrew}]|[^\PL\P{Syriac}]
 
 // rightToLeftPhrase matches such letters with their marks, and the spaces between them.
 var rightToLeftPhrase = regexp.MustCompile(rightToLeftLetter + `(?:\pM| *` + rightToLeftLetter + `)*`)
-
-// quoteIfNeeded returns s as a Go string literal if any of it needs escaping, or if it begins or
-// ends with a space, which a page would not show.
-func quoteIfNeeded(s string) string {
-	if q := strconv.Quote(s); q[1:len(q)-1] != s || strings.TrimSpace(s) != s {
-		return q
-	}
-	return s
-}
 
 // formatCount formats a count with commas between thousands.
 func formatCount(n int) string {

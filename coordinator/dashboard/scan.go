@@ -6,21 +6,14 @@ import (
 	"context"
 	"iter"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 )
 
 const (
-	// scanCacheTTL is the minimum time between scans.
-	scanCacheTTL = 2 * time.Second
 	// scanTimeout limits a scan, which for remote groups depends on the network.
 	scanTimeout = 30 * time.Second
-	// scanWait is how long a request waits for a scan if it can show the previous one instead.
-	scanWait = 100 * time.Millisecond
-	// scanGrace is how long after its expiry a scan can still be shown in that way.
-	scanGrace = 30 * time.Second
 	// maxListed is the number of leases kept for each sort order.
 	maxListed = 1000
 	// queuesShown is the number of queues listed.
@@ -100,12 +93,7 @@ func listKeys(ctx context.Context, node *coordinator.Coordinator, prefix, after 
 }
 
 // scanCache shares one scan of all keys between requests.
-type scanCache struct {
-	mu      sync.Mutex
-	scan    *scanResult
-	expires time.Time
-	running chan struct{} // closed when the current scan ends; nil if there is none
-}
+type scanCache = sharedRead[*scanResult]
 
 // scanResult is the immutable result of a scan.
 type scanResult struct {
@@ -118,55 +106,7 @@ type scanResult struct {
 	err      error                   // non-nil if the scan ended early
 }
 
-// get returns the cached result, and starts scan if that has expired.
-//
-// Only a scan of all keys can find the oldest leases, and it takes seconds for a million keys. So
-// that an open page keeps updating meanwhile, get returns the previous result if the scan does not
-// end within scanWait. It waits to the end only if there is no recent result.
-func (s *scanCache) get(scan func() *scanResult) *scanResult {
-	s.mu.Lock()
-	previous := s.scan
-	overdue := time.Since(s.expires)
-	if previous != nil && overdue < 0 {
-		s.mu.Unlock()
-		return previous
-	}
-	if s.running == nil {
-		s.running = make(chan struct{})
-		go func() { s.finish(scan()) }()
-	}
-	done := s.running
-	s.mu.Unlock()
-
-	var timeout <-chan time.Time
-	if previous != nil && overdue < scanGrace {
-		timeout = time.After(scanWait)
-	}
-	select {
-	case <-timeout:
-		return previous
-	case <-done:
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.scan
-}
-
-// finish caches the result of the current scan. Slow scans are cached longer, so that scanning
-// takes at most a tenth of the time. Failed scans are not, so that a client's page recovers soon
-// after its connection.
-func (s *scanCache) finish(result *scanResult) {
-	ttl := scanCacheTTL
-	if result.err == nil {
-		ttl = max(ttl, 9*result.duration)
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.scan = result
-	s.expires = time.Now().Add(ttl)
-	close(s.running)
-	s.running = nil
-}
+func (r *scanResult) cost() (time.Duration, error) { return r.duration, r.err }
 
 func (d *Dashboard) scanKeys(keys keySeq) *scanResult {
 	f := &scanResult{at: time.Now(), leases: make(map[string][]*listedKey, len(orders))}

@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 	"unicode"
+	"unicode/utf8"
 
 	"github.com/palisade-go/palisade/coordinator"
 )
@@ -85,6 +85,8 @@ type searcher struct {
 	rows       rowBuilder
 	leaderless map[int]bool
 
+	query          query
+	equalKeys      int // the number of result.Keys that equal the text; they come first
 	keysByHolder   map[coordinator.Process]int
 	leasesByHolder map[coordinator.Process]int
 	searched       int // the number of keys that scan has compared
@@ -96,6 +98,7 @@ type searcher struct {
 // found among any number of keys. Finding the text elsewhere in a key takes a bounded scan of the
 // keys before and after those.
 func (s *searcher) run() error {
+	s.query = newQuery(s.result.Text)
 	s.keysByHolder = map[coordinator.Process]int{}
 	s.leasesByHolder = map[coordinator.Process]int{}
 	defer s.countHolders()
@@ -133,7 +136,6 @@ func (s *searcher) listPrefixed() (first, last string, _ error) {
 
 // scan adds the keys between after and before that contain the text. An empty bound is no bound.
 func (s *searcher) scan(after, before string) error {
-	text := foldCase(s.result.Text)
 	for k, err := range s.list(s.result.Prefix, after) {
 		if err != nil {
 			return err
@@ -147,21 +149,27 @@ func (s *searcher) scan(after, before string) error {
 			break
 		}
 		s.searched++
-		if strings.Contains(foldCase(k.Key), text) || strings.Contains(foldCase(quoteIfNeeded(k.Key)), text) {
+		if s.query.matches(k.Key) {
 			s.add(k)
 		}
 	}
 	return nil
 }
 
-// add counts a matching key, and shows it if there is room.
+// add counts a matching key, and shows it if there is room. A key that equals the text displaces
+// the others.
 func (s *searcher) add(k coordinator.KeyInfo) {
 	r := s.result
 	r.Matches++
-	if len(r.Keys) < maxHits {
-		r.Keys = append(r.Keys, s.rows.key(k, time.Now()))
-	} else {
-		r.More = true
+	r.More = r.Matches > maxHits
+	position := len(r.Keys)
+	if s.query.equals(k.Key) || s.query.equals(strings.TrimPrefix(k.Key, r.Prefix)) {
+		position = s.equalKeys
+		s.equalKeys++
+	}
+	if position < maxHits {
+		r.Keys = slices.Insert(r.Keys, position, s.rows.key(k, time.Now()))
+		r.Keys = r.Keys[:min(maxHits, len(r.Keys))]
 	}
 
 	var holders []coordinator.Process
@@ -202,18 +210,46 @@ func (s *searcher) countHolders() {
 	r.Holders = r.Holders[:min(maxHoldersShown, len(r.Holders))]
 }
 
-// foldCase maps the letters of s that differ only in case to the same letter. Lower case alone
-// would not do that for Greek, whose sigma has two small forms.
-func foldCase(s string) string {
-	return strings.Map(func(r rune) rune { return unicode.ToLower(unicode.ToUpper(r)) }, s)
+// A query is the text of a search, after foldCase.
+type query struct {
+	typed    string
+	unquoted string // differs from typed only for a key that a page has quoted
 }
 
-// unquoteIfQuoted reverses quoteIfNeeded.
-func unquoteIfQuoted(s string) string {
-	if unquoted, err := strconv.Unquote(s); err == nil {
-		return unquoted
+func newQuery(text string) query {
+	return query{typed: foldCase(text), unquoted: foldCase(unquoteIfQuoted(text))}
+}
+
+// matches reports whether key contains the text. A text with a backslash may also be a part of the
+// key as a page shows it.
+func (q query) matches(key string) bool {
+	folded := foldCase(key)
+	if strings.Contains(folded, q.typed) || strings.Contains(folded, q.unquoted) {
+		return true
 	}
-	return s
+	return strings.Contains(q.typed, `\`) && strings.Contains(foldCase(quoteIfNeeded(key)), q.typed)
+}
+
+func (q query) equals(key string) bool {
+	folded := foldCase(key)
+	return folded == q.typed || folded == q.unquoted
+}
+
+// foldCase maps the letters of s that differ only in case to the same letter. Lower case alone
+// would not do that for Greek, whose sigma has two small forms. Invalid UTF-8 stays as it is, so
+// that different bytes do not match.
+func foldCase(s string) string {
+	folded := make([]byte, 0, len(s))
+	for s != "" {
+		r, size := utf8.DecodeRuneInString(s)
+		if r == utf8.RuneError {
+			folded = append(folded, s[:size]...)
+		} else {
+			folded = utf8.AppendRune(folded, unicode.ToLower(unicode.ToUpper(r)))
+		}
+		s = s[size:]
+	}
+	return string(folded)
 }
 
 // describeReadError explains the failure of a read that was limited to readTimeout.

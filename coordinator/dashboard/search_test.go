@@ -2,7 +2,6 @@ package dashboard
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -45,10 +44,10 @@ func searchAmong(t *testing.T, keys []string, text string) (result searchResult,
 }
 
 func TestSearch_Matches(t *testing.T) {
-	keys := []string{"a/job", "job", `say "hi"`, "tab\there", "z/Job", "οδος", "sp", "sp "}
+	keys := []string{"a/job", "job", `say "hi"`, "tab\there", "z/Job", "οδος", "sp", "sp ", "hi", "x\xfe", "x\xff"}
 	for text, want := range map[string][]string{
 		"job":          {"job", "a/job", "z/Job"},
-		"JOB":          {"a/job", "job", "z/Job"},
+		"JOB":          {"job", "a/job", "z/Job"},
 		"ΟΔΟΣ":         {"οδος"},
 		`"sp "`:        {"sp "},
 		`"hi"`:         {`say "hi"`},
@@ -56,17 +55,32 @@ func TestSearch_Matches(t *testing.T) {
 		`"tab\there"`:  {"tab\there"},
 		`b\th`:         {"tab\there"},
 		"b\th":         {"tab\there"},
+		`""`:           nil,
+		"`hi`":         nil,
+		`"X\xff"`:      {"x\xff"},
 		"missing":      nil,
 	} {
 		result, _ := searchAmong(t, keys, text)
 		var found []string
 		for _, row := range result.Keys {
-			found = append(found, row.Key)
+			found = append(found, row.Exact)
 		}
 		require.Equal(t, want, found, text)
 		require.Equal(t, len(want), result.Matches, text)
 		require.Empty(t, result.Incomplete, text)
 	}
+}
+
+func TestSearch_ShowsEqualKeyFirst(t *testing.T) {
+	keys := []string{"user/1"}
+	for i := range 1500 {
+		keys = append(keys, fmt.Sprint("USER/1", i))
+	}
+	result, _ := searchAmong(t, keys, "USER/1")
+	require.Len(t, result.Keys, maxHits)
+	require.Equal(t, "user/1", result.Keys[0].Key)
+	require.Equal(t, "USER/10", result.Keys[1].Key)
+	require.True(t, result.More)
 }
 
 func TestSearch_BoundsItsWork(t *testing.T) {
@@ -138,13 +152,12 @@ func TestDashboard_CountsMatchesByHolder(t *testing.T) {
 		s.hold(1, nil, "backorders/partition/0")
 		require.NoError(t, s.WaitEqualDumps(testContext(t)))
 
-		tags := regexp.MustCompile(`<[^>]*>`)
 		for path, want := range map[string]string{
 			"find?prefix=orders/partition/": `150 keys match\s+Holder\s+Keys\s+vm#1\s+100\s+vm#2\s+50\s`,
 			"find?q=ORDERS/partition/":      `151 keys match\s+Holder\s+Keys\s+vm#1\s+101\s+vm#2\s+50\s`,
 		} {
 			_, _, page := get(s.dashboard, path)
-			text := tags.ReplaceAllString(page, " ")
+			text := tagPattern.ReplaceAllString(page, " ")
 			require.Regexp(t, `(?s)`+want+`.*orders/partition/0`, text)
 			require.NotContains(t, text, "incomplete")
 		}

@@ -3,7 +3,6 @@ package dashboard
 import (
 	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -62,6 +61,9 @@ type nodeView struct {
 	DiskFree uint64  `json:"disk_free_bytes,omitempty"`
 	// Problems has the errors of Coordinator.Available, Status.Member and Coordinator.Live.
 	Problems []string `json:"problems"`
+	// Starting is set for a few seconds after Open or Connect, until the process is ready. Problems
+	// then says what it waits for.
+	Starting bool `json:"starting,omitempty"`
 
 	availableErr error // of Coordinator.Available
 }
@@ -466,6 +468,7 @@ func (v *overview) setHealth(h health) {
 	n.Clients = h.member.Clients
 	n.DiskFree = h.member.DiskFreeBytes
 	n.Problems = h.problems()
+	n.Starting = h.starting
 	n.availableErr = h.availableErr
 	v.Diagnosis = h.diagnosis()
 	for _, p := range s.Peers {
@@ -555,7 +558,7 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 	v := keyDetails{At: now.UTC(), Leases: []leaseRow{}}
 	a := d.attached.Load()
 	if a == nil {
-		return v, errors.New("node is not open yet")
+		return v, errNotOpen
 	}
 	maxWaiters := coordinator.WithMaxWaiters(min(max(1, page), maxQueuePages) * waitersShown)
 	var info coordinator.KeyInfo
