@@ -67,7 +67,7 @@ func (v overview) Banner() *banner {
 	clusterText := fmt.Sprintf("The cluster is %v.", cluster)
 	switch {
 	case v.Node.Starting:
-		return &banner{Text: fmt.Sprintf("This %s is starting.", v.Role()), Class: "warning"}
+		return &banner{Text: "This process is starting.", Class: "warning"}
 	case cluster == admin.Unavailable || cluster == admin.Unsafe:
 		return &banner{Text: clusterText, Class: "problem"}
 	case v.Node.availableErr != nil:
