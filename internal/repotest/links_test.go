@@ -83,7 +83,7 @@ func readTexts(t *testing.T) map[string]string {
 }
 
 // Comments, error messages, scripts, alert rules and Grafana panels name a page by its path from
-// the root, alone or in a URL. They name a section by its anchor, or by its quoted heading and "in".
+// the root, alone or in a URL. They name a section by its anchor, or by its heading in quotes.
 func TestDocs_ReferencesResolve(t *testing.T) {
 	reference := regexp.MustCompile(`(?:"([A-Z][^"]*)" in )?(docs/[\w/-]+\.md)(?:#([\w-]+))?`)
 	commentBreak := regexp.MustCompile(`\n\s*(//|#) `)

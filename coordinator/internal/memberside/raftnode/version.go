@@ -8,7 +8,8 @@ import (
 
 const (
 	dragonboatPath = "github.com/lni/dragonboat/v4"
-	// auditedDragonboat is the version whose source was checked against docs/internals/dragonboat.md.
+	// auditedDragonboat is the version whose source was checked against
+	// docs/internals/dragonboat.md.
 	auditedDragonboat = "v4.0.0-20250723143628-076c7f6497dc"
 	unknownDragonboat = "(unknown)"
 )
