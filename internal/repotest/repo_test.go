@@ -123,7 +123,7 @@ func TestDocs_MatchSource(t *testing.T) {
 	}
 }
 
-func TestWorkflow_RunsEveryNightlyStep(t *testing.T) {
+func TestWorkflow_RunsEveryStep(t *testing.T) {
 	steps := func(file, pattern string) []string {
 		text, err := fs.ReadFile(repo, file)
 		require.NoError(t, err)
@@ -131,5 +131,8 @@ func TestWorkflow_RunsEveryNightlyStep(t *testing.T) {
 		require.NotNil(t, match, file)
 		return regexp.MustCompile(`[\w:/]+`).FindAllString(string(match[1]), -1)
 	}
-	require.Equal(t, steps(".ci/run", `nightly_steps=\((.*)\)`), steps(".github/workflows/ci.yml", `step: \[(.*)\]`))
+	const workflow = ".github/workflows/ci.yml"
+	forEachChange := append(steps(".ci/run", `default_steps=\((.*)\)`), "build_modules")
+	require.Equal(t, forEachChange, steps(workflow, `(?s)\n  check:.*?step: \[(.*?)\]`))
+	require.Equal(t, steps(".ci/run", `nightly_steps=\((.*)\)`), steps(workflow, `(?s)\n  nightly:.*?step: \[(.*?)\]`))
 }
