@@ -74,7 +74,7 @@ func (r *runner) balance(ctx context.Context, shares <-chan int) error {
 			}
 			isRefused := len(taken) == 0 && errors.Is(err, coordinator.ErrLimitExceeded)
 			if isRefused || errors.Is(err, coordinator.ErrUnavailable) {
-				r.errors.log("cannot take partitions; they may have no owner", "key", r.rosterKey(), "cause", err)
+				r.errors.Log("cannot take partitions; they may have no owner", "key", r.rosterKey(), "cause", err)
 			}
 			isOverdue := len(taken) == 0 && err == nil && time.Since(since) > stopTimeout
 			backoff.Limit = r.pollLimit(isRefused, isOverdue)

@@ -60,7 +60,7 @@ func (r *runner) awaitEarlierStarts(ctx context.Context) {
 
 	began := time.Now()
 	warn := sync.OnceFunc(func() {
-		r.warnings.log("waiting for the leases of an earlier start to expire; "+
+		r.warnings.Log("waiting for the leases of an earlier start to expire; "+
 			"if another running process has this name and value, pass a different value to its Run",
 			"key", r.rosterKey(), "limit", limit)
 	})

@@ -81,8 +81,8 @@ func (s *Set) runExplained(ctx context.Context, value string, work workFunc, exp
 		process:       bridge.AdminOf(s.c),
 		rosterOpts:    append(slices.Clip(opts), coordinator.WithShared()),
 		partitionOpts: append(slices.Clip(opts), coordinator.WithSingleHolder()),
-		errors:        newLimitedLog(s.c.Logger(), slog.LevelError),
-		warnings:      newLimitedLog(s.c.Logger(), slog.LevelWarn),
+		errors:        bridge.NewLimitedLog(s.c.Logger(), slog.LevelError),
+		warnings:      bridge.NewLimitedLog(s.c.Logger(), slog.LevelWarn),
 	}
 	r.gauges = r.process.Partitions().Add(r.id)
 	defer r.process.Partitions().Remove(r.id)
@@ -113,7 +113,7 @@ type runner struct {
 	partitionOpts []coordinator.AcquireOption
 
 	workers          sync.WaitGroup // the calls of keep
-	errors, warnings *limitedLog
+	errors, warnings *bridge.LimitedLog
 	gauges           *bridge.Run
 	reportedShare    int // this call's part of gauges.Share
 }
@@ -136,7 +136,7 @@ func (r *runner) run(ctx context.Context) error {
 		}
 		backoff.Limit = maxPollInterval
 		if errors.Is(err, coordinator.ErrLimitExceeded) {
-			r.errors.log("cannot be on the roster, so this process has no partitions", "key", r.rosterKey(), "cause", err)
+			r.errors.Log("cannot be on the roster, so this process has no partitions", "key", r.rosterKey(), "cause", err)
 			backoff.Limit = maxRefusedInterval
 		}
 		if !wait.Sleep(ctx, backoff.Next()) {
@@ -204,7 +204,7 @@ func (r *runner) workOnShare(ctx context.Context, entry *coordinator.Lease) erro
 	group.Go(func() error { return r.balance(ctx, shares) })
 	err := group.Wait()
 	if !entry.Held() {
-		r.errors.log("lost the roster lease; all partitions stop until it is acquired again", "key", entry.Key(), "cause", entry.Err())
+		r.errors.Log("lost the roster lease; all partitions stop until it is acquired again", "key", entry.Key(), "cause", entry.Err())
 		return nil
 	}
 	return err

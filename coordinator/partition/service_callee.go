@@ -100,7 +100,7 @@ func (c *callee[S]) Run(r callstream.Accepted) (answer callstream.Answer) {
 
 	defer func() {
 		if value := recover(); value != nil { // server.do has made the partition load again
-			c.panics.log("a handler has panicked", "key", c.set.key(p), "partition", p, "method", r.Method,
+			c.panics.Log("a handler has panicked", "key", c.set.key(p), "partition", p, "method", r.Method,
 				"cause", fmt.Errorf("%v", value), "stack", string(debug.Stack()))
 			answer = failf(callstream.StatusUnknown, "the handler of %q has panicked: see the owner's log", r.Method)
 		}

@@ -20,7 +20,7 @@ const slowCheckInterval = time.Second
 type callLog struct {
 	set                  *Set
 	showsKeys            bool
-	refused, slow, stuck *limitedLog
+	refused, slow, stuck *bridge.LimitedLog
 }
 
 func newCallLog(set *Set, showsKeys bool) *callLog {
@@ -28,9 +28,9 @@ func newCallLog(set *Set, showsKeys bool) *callLog {
 	return &callLog{
 		set:       set,
 		showsKeys: showsKeys,
-		refused:   newLimitedLog(logger, slog.LevelWarn),
-		slow:      newLimitedLog(logger, slog.LevelWarn),
-		stuck:     newLimitedLog(logger, slog.LevelWarn),
+		refused:   bridge.NewLimitedLog(logger, slog.LevelWarn),
+		slow:      bridge.NewLimitedLog(logger, slog.LevelWarn),
+		stuck:     bridge.NewLimitedLog(logger, slog.LevelWarn),
 	}
 }
 
@@ -47,7 +47,7 @@ func (l *callLog) describe(r *callstream.Request, more ...any) []any {
 // logRefusal logs a call that overload has kept from running. reason must not contain its key.
 func (l *callLog) logRefusal(r callstream.Accepted, reason string) {
 	attrs := l.describe(r.Request, "waited", time.Since(r.Arrived), "cause", reason)
-	l.refused.log("refused a routed call", attrs...)
+	l.refused.Log("refused a routed call", attrs...)
 }
 
 // A runningCall is a call whose handler has started.
@@ -95,7 +95,7 @@ func (l *callLog) logIfSlow(call runningCall) bool {
 	if call.isLoggedSlow || time.Since(call.began) <= drainTimeout {
 		return false
 	}
-	l.slow.log("a handler has run for longer than a stop of its partition allows", l.describeRunning(call)...)
+	l.slow.Log("a handler has run for longer than a stop of its partition allows", l.describeRunning(call)...)
 	return true
 }
 
@@ -123,6 +123,6 @@ func (l *callLog) logStuck(t *term) {
 	t.handlers.mu.Lock()
 	defer t.handlers.mu.Unlock()
 	for _, call := range t.handlers.calls {
-		l.stuck.log("a handler has not returned, although its context is canceled", l.describeRunning(call)...)
+		l.stuck.Log("a handler has not returned, although its context is canceled", l.describeRunning(call)...)
 	}
 }

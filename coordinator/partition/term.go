@@ -130,7 +130,7 @@ func (r *runner) runTerm(c *claim, lease *coordinator.Lease, trial time.Duration
 func (r *runner) watchStop(working context.Context, c *claim, t *term, lease *coordinator.Lease) {
 	canceled := time.Now()
 	for delay := stopTimeout; wait.Sleep(working, delay); delay = stuckInterval {
-		r.warnings.log("the work on a partition has not returned, although its context is canceled",
+		r.warnings.Log("the work on a partition has not returned, although its context is canceled",
 			"key", lease.Key(), "partition", c.partition, "token", lease.Token(), "held", lease.Held(), "waited", time.Since(canceled))
 		r.explainStuck(t)
 		c.stop(nil) // if the lease is lost, the partition must not wait for this term
@@ -157,7 +157,7 @@ func (r *runner) report(c *claim, t *term, lease *coordinator.Lease, err error) 
 	if errors.Is(err, token.ErrStale) && lease.Held() {
 		r.process.Elections().StaleTerms.Add(1)
 	}
-	r.errors.log(message, "key", lease.Key(), "partition", c.partition, "token", lease.Token(), "cause", err)
+	r.errors.Log(message, "key", lease.Key(), "partition", c.partition, "token", lease.Token(), "cause", err)
 }
 
 // maxRepeatedFailure is how soon after its start a term must fail for the metrics to expect that
