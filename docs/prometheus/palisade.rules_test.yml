@@ -404,7 +404,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: w, key: billing, severity: warning}
             exp_annotations:
-              summary: A periodic job of w has an unfinished period that ended 1h 1m 0s ago.
+              summary: A periodic job of w has an unfinished period that was due 1h 1m 0s ago.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadejoboverdue
 
   - name: PalisadeProcessStarved

@@ -361,7 +361,7 @@ spec:
           labels:
             severity: warning
           annotations:
-            summary: A periodic job of {{ $labels.job }} has an unfinished period that ended {{ $value | humanizeDuration }} ago.
+            summary: A periodic job of {{ $labels.job }} has an unfinished period that was due {{ $value | humanizeDuration }} ago.
             runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadejoboverdue
 
     - name: palisade-acquires
