@@ -30,19 +30,19 @@ func readmePartitions(ctx context.Context, c *coordinator.Coordinator, hostname 
 	})
 }
 
-type Ledger struct {
-	Deposit func(ctx context.Context, account string, cents int64) (int64, error)
+type Window struct {
+	Spend func(tenant string, cost int) bool
 }
 
-func readmeRoute(ctx context.Context, c *coordinator.Coordinator, load func(context.Context, int, *coordinator.Lease) (*Ledger, error)) (int64, error) {
-	accounts := partition.NewService[*Ledger](partition.New(c, "accounts", 64), partition.ServiceConfig{})
-	deposit := accounts.Handle("deposit", func(ctx context.Context, l *Ledger, account string, cents int64) (int64, error) {
-		return l.Deposit(ctx, account, cents)
+func readmeRoute(ctx context.Context, c *coordinator.Coordinator, load func(context.Context, int, *coordinator.Lease) (*Window, error)) (bool, error) {
+	limits := partition.NewService[*Window](partition.New(c, "limits", 64), partition.ServiceConfig{})
+	allow := limits.Handle("allow", func(ctx context.Context, w *Window, tenant string, cost int) (bool, error) {
+		return w.Spend(tenant, cost), nil
 	})
-	go func() { log.Print(accounts.Run(ctx, load)) }() // load raises the fence of one partition, and reads its Ledger
+	go func() { log.Print(limits.Run(ctx, load)) }() // load returns the Window of one partition
 
-	balance, err := deposit(ctx, "alice", 100) // from any goroutine of any process
-	return balance, err
+	isAllowed, err := allow(ctx, "acme", 1) // from any goroutine of any process
+	return isAllowed, err
 }
 
 func readmeJob(ctx context.Context, c *coordinator.Coordinator, db *sql.DB, guard *sqlfence.Guard[*sql.Tx]) error {
