@@ -227,9 +227,8 @@ func contentionTargets() []target {
 }
 
 // routedTargets returns the targets of empty routed calls, against a lock for each call, and
-// against a build that forwards them over HTTP.
+// against the previous build.
 func routedTargets() []target {
-	overHTTP := map[int]float64{1: 1.3, 16: 2, 256: 3} // by the number of workers
 	var list []target
 	for _, workers := range suite.RoutedWorkers {
 		routed := fmt.Sprint("routed-", workers)
@@ -238,7 +237,7 @@ func routedTargets() []target {
 		list = append(list,
 			target{text: routed + ": throughput / etcd", value: value, by: rate(locked, "etcd"), limit: 8, atLeast: true},
 			target{text: routed + ": throughput / Redis", value: value, by: rate(locked, "redis"), limit: 1.5, atLeast: true},
-			target{text: routed + ": throughput / previous build, if that is 6163c981", value: value, by: rate(routed, "previous"), limit: overHTTP[workers], atLeast: true},
+			target{text: routed + ": throughput / previous build", value: value, by: rate(routed, "previous"), limit: 0.97, atLeast: true},
 		)
 	}
 	return list
