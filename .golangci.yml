@@ -16,6 +16,7 @@ linters:
     rules:
       - {linters: [lll], source: '^\s*([^/\s]|/[^/])'} # code
       - {linters: [lll], source: '^\s*//\t'} # a preformatted block
+      - {linters: [lll], source: '^// \[.+\]: https://'} # the target of a link
       - {linters: [lll], path: example_test\.go, source: 'token: stale: |sqlfence: no row written: '} # the output of an example
 
   settings:

@@ -81,7 +81,8 @@ const (
 	maxExactDigits = 16
 )
 
-// hasLongNumber reports whether data has enough digits in a row for an integer that could be rounded.
+// hasLongNumber reports whether data has enough digits in a row for an integer that could be
+// rounded.
 func hasLongNumber(data []byte) bool {
 	isOther := func(r rune) bool { return r < '0' || r > '9' }
 	for len(data) >= maxExactDigits {
@@ -123,7 +124,8 @@ func refuseRounding(decoder *jsontext.Decoder, target any) error {
 }
 
 // writeExactDigits writes a large float64 in an interface with all its digits. Package json would
-// write only those that identify it, and then zeros, which refuseRounding takes for another integer.
+// write only those that identify it, and then zeros, which refuseRounding takes for another
+// integer.
 func writeExactDigits(encoder *jsontext.Encoder, value *any) error {
 	const firstWithExponent = 1e21 // in the output of package json
 	number, _ := (*value).(float64)

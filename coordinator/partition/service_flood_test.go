@@ -20,8 +20,8 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// compute uses the processor for about d. Unlike a loop until a deadline, it does not count the time
-// during which other goroutines run.
+// compute uses the processor for about d. Unlike a loop until a deadline, it does not count the
+// time during which other goroutines run.
 func compute(d time.Duration) {
 	const step = 100 * time.Microsecond
 	for range d / step {
@@ -34,7 +34,8 @@ func compute(d time.Duration) {
 // computeOnOneProcessor runs a Service whose handler computes for handlerTime, on one processor. It
 // returns the function that makes a call. The test fails if the process loses a lease.
 //
-// Such a test needs real time, because computing takes no virtual time. It must not run in parallel.
+// Such a test needs real time, because computing takes no virtual time. It must not run in
+// parallel.
 func computeOnOneProcessor(t *testing.T, handlerTime time.Duration) (call func(key int) error) {
 	const timeout = 10 * time.Second
 	testutil.Nightly(t)

@@ -63,8 +63,8 @@ func (s *service) do(ctx context.Context, c call) answer {
 // failure returns the answer for the error of a call. It has none of the error's text, which can
 // come from the database.
 //
-// Only the refusals that it names are final. Any other error, even an unchanged one such as a lack of
-// connections, says nothing about an earlier attempt, which may have committed.
+// Only the refusals that it names are final. Any other error, even an unchanged one such as a lack
+// of connections, says nothing about an earlier attempt, which may have committed.
 func failure(err error) answer {
 	isUnknown := errors.Is(err, token.ErrUnknownOutcome)
 	switch {

@@ -85,8 +85,9 @@ func (q *queue) largeLen() int { return q.len() - q.classes[0].Len() }
 // take appends the messages of a class's next frame to batch. It discards those that have expired.
 //
 // Suppose that more messages are queued than the link can carry, and that they are sent in order.
-// The wait grows until each leaves just before its caller gives up, so the link is full, and no call
-// succeeds. So while the oldest message is late, the newest goes first, and the oldest expires.
+// The wait grows until each leaves just before its caller gives up, so the link is full, and no
+// call succeeds. So while the oldest message is late, the newest goes first, and the oldest
+// expires.
 func (q *queue) take(class int, batch []outgoing) []outgoing {
 	messages := &q.classes[class]
 	if messages.Len() == 0 {

@@ -80,8 +80,8 @@ func (h *Hub) start(s *service, request *Request, respond func(*reply)) error {
 //     Then it gives the slot a new slotTime.
 //  3. It returns the slot, and runs.
 //
-// So in each round of the scheduler, a slot starts one handler that computes, or many that return or
-// block at once. A limit on the running handlers would refuse those that only wait. And if every
+// So in each round of the scheduler, a slot starts one handler that computes, or many that return
+// or block at once. A limit on the running handlers would refuse those that only wait. And if every
 // call yielded, a process that is busy with other work could start only a few calls a second.
 func (h *Hub) awaitProcessor(r Accepted) bool {
 	if h.acceptedCalls() <= int64(cap(h.slots)) {
