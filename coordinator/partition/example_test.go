@@ -17,9 +17,8 @@ import (
 
 // These stand for the rest of the program.
 var (
-	ctx   context.Context          // ends when the process should stop
-	c     *coordinator.Coordinator // from member.Open or coordinator.Connect
-	fence *sqlfence.Guard[*sql.Tx]
+	ctx context.Context          // ends when the process should stop
+	c   *coordinator.Coordinator // from member.Open or coordinator.Connect
 
 	nextItem     func(ctx context.Context, p int) (Item, error)
 	deliver      func(context.Context, Item) error
@@ -38,9 +37,11 @@ type (
 )
 
 func ExampleSet_Run() {
+	var guard *sqlfence.Guard[*sql.Tx] // from sqlfence.New
+
 	set := partition.New(c, "orders", 64) // also takes acquire options, such as WithTTL
 	err := set.Run(ctx, "10.0.0.1:8080", func(ctx context.Context, p int, lease *coordinator.Lease) error {
-		if err := fence.Accept(ctx, lease); err != nil { // raise the fence before reading
+		if err := guard.Accept(ctx, lease); err != nil { // raise the fence before reading
 			return err
 		}
 		for ctx.Err() == nil {

@@ -32,7 +32,8 @@ func main() {
 		log.Fatal(err) // lists every invalid variable
 	}
 	options := observe.Options{Ready: ready}
-	// Remove this line if a proxy runs on this machine or in this pod. Its callers can look local.
+	// Remove the next line if a proxy runs on this machine or in this pod. Requests through such a
+	// proxy can seem to come from localhost, so anyone could see the dashboard.
 	options.Dashboard.Authorize = dashboard.LocalOnly
 	handler := observe.Install(&cfg.Observers, options) // probes, metrics, dashboard
 	go func() { log.Fatal(http.ListenAndServe(":8080", handler)) }()
@@ -54,8 +55,8 @@ func main() {
 
 var hasTables atomic.Bool
 
-// ready stops the rollout of a release that cannot use the database. A later outage of the database
-// does not make it fail.
+// ready fails the readiness probe until the tables exist, so Kubernetes stops the rollout of a
+// release that cannot use the database. A later outage of the database does not fail the probe.
 func ready(context.Context) error {
 	if !hasTables.Load() {
 		return errors.New("waiting for the database; see the log")
