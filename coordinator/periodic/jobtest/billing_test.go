@@ -157,18 +157,21 @@ func (l ledger) requireAllBilled(t *testing.T) {
 	t.Logf("%d rows, of which %d were late", rows, l.countLate(t))
 }
 
+// On MySQL the save waits for open transactions, so the job can fall behind, and then none of the
+// writers' rows is late. The test therefore adds one that is.
 func TestBilling_ConcurrentWriters(t *testing.T) {
 	const (
 		period   = 200 * time.Millisecond
-		lateRows = 20
+		invoices = 4
 	)
 	onEach(t, func(t *testing.T, f fixture) {
 		l := newLedger(t, f)
 		job := periodic.Job{Name: "billing", Schedule: periodic.Every(period), StartWhenCreated: true}
 		startWork(t, f.guard, job, 2, l.guideWork(t))
 		stop := l.startWriters(t, period)
-		testutil.Poll(t, "late rows", func() bool { return l.countLate(t) >= lateRows })
+		testutil.Poll(t, "the invoices", func() bool { return l.queryInt(t, `SELECT count(*) FROM invoice WHERE cents > 0`) >= invoices })
 		stop()
+		require.NoError(t, l.addUsage(time.Now().Add(-time.Hour), 0))
 		l.requireAllBilled(t)
 	})
 }
