@@ -151,6 +151,8 @@ func (c *callee[S]) runInTurn(s *server[S], handler encodedHandler[S], r callstr
 		return notServed
 	case !hasRun && errors.Is(err, errTooManyCalls):
 		return c.refuse(r, "%d calls are waiting for the key: try again later", MaxWaitingCalls)
+	case !hasRun && s.keys.Callers(r.Key) == 0: // the key is free, so there is nothing to warn about
+		return failf(callstream.StatusOverloaded, "the call had too little time left to start: try again")
 	case !hasRun:
 		return c.refuse(r, "the key's earlier calls have not finished within %v: try again later", limit)
 	case errors.Is(err, errLeaseEnded): // even a refusal may come from outdated memory
