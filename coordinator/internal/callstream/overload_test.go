@@ -76,6 +76,48 @@ func TestCall_FullLinkCarriesUsefulMessages(t *testing.T) {
 	}
 }
 
+// The workers wait for 4 of their 5 seconds, so every call is in time if the order is kept.
+func TestCall_BusyLinkKeepsOrder(t *testing.T) {
+	const (
+		workers = 200
+		timeout = 5 * time.Second
+	)
+	runPair(t, func(p *pair) {
+		request := Request{Method: "medium"}
+		p.requireServed()
+		p.limitLink(request, 50*len(medium))
+		var failures atomic.Int64
+		call := func() {
+			ctx, cancel := context.WithTimeout(p.Context(), timeout)
+			defer cancel()
+			if p.call(ctx, request).Status != StatusOK {
+				failures.Add(1)
+			}
+		}
+		var stopped atomic.Bool
+		var running sync.WaitGroup
+		defer running.Wait()
+		defer stopped.Store(true)
+		for range workers {
+			running.Go(func() {
+				for !stopped.Load() {
+					call()
+				}
+			})
+		}
+		time.Sleep(2 * timeout)
+		require.Zero(p, failures.Load())
+
+		for range 60 {
+			running.Go(call)
+		}
+		time.Sleep(4 * timeout)
+		require.Positive(p, failures.Swap(0), "the burst has not overloaded the link")
+		time.Sleep(2 * timeout)
+		require.Zero(p, failures.Load(), "the link has not recovered")
+	})
+}
+
 // occupySlots imitates a process whose processors are busy with a flood, until free is called.
 func (p *pair) occupySlots() (free func()) {
 	slots := cap(p.owner.slots)

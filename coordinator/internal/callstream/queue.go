@@ -14,6 +14,9 @@ const (
 	// envelopeBytes stands for the keys and numbers of a message. It also keeps a frame below
 	// maxFrameMessages.
 	envelopeBytes = 48
+	// maxLateTime is about how long a message can take through the buffers of a full link. With
+	// much more, take would reorder messages that are all in time, and so let some of them expire.
+	maxLateTime = 250 * time.Millisecond
 )
 
 // classBytes has the size of the longest message of each class. The classes take turns on a stream,
@@ -34,7 +37,7 @@ type outgoing interface {
 // An expiry says until when a queued message is of use. In the zero value, it always is.
 type expiry struct {
 	deadline time.Time // of the caller
-	lateAt   time.Time // a quarter of the time is left that the message had when it was queued
+	lateAt   time.Time // from then on, the message may arrive after the deadline
 }
 
 // newExpiry returns the expiry of a message that is queued now. The zero time means that its caller
@@ -43,8 +46,8 @@ func newExpiry(deadline time.Time) expiry {
 	if deadline.IsZero() {
 		return expiry{}
 	}
-	quarter := time.Until(deadline) / 4
-	return expiry{deadline: deadline, lateAt: deadline.Add(-quarter)}
+	lateTime := min(time.Until(deadline)/4, maxLateTime)
+	return expiry{deadline: deadline, lateAt: deadline.Add(-lateTime)}
 }
 
 func (e *expiry) isLate(now time.Time) bool { return !e.deadline.IsZero() && now.After(e.lateAt) }
