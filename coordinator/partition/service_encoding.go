@@ -91,7 +91,11 @@ func hasLongNumber(data []byte) bool {
 		if lastOther < 0 {
 			return true
 		}
+		isFraction := data[lastOther] == '.'
 		data = data[lastOther+1:]
+		if isFraction {
+			data = bytes.TrimLeft(data, "0123456789")
+		}
 	}
 	return false
 }
@@ -117,7 +121,7 @@ func refuseRounding(decoder *jsontext.Decoder, target any) error {
 	}
 	isLargeInteger := math.Abs(number) >= maxExactInteger && !strings.ContainsAny(digits, ".eE")
 	if isLargeInteger && digits != exactDigits(number) {
-		return errors.New("a large integer would be rounded in a value of type any: give it an integer type")
+		return errors.New("a large number would be rounded in a value of type any: give it an integer type, or another concrete one")
 	}
 	value.Set(reflect.ValueOf(number))
 	return nil

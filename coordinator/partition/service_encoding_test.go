@@ -50,7 +50,7 @@ func TestEncoding_RefusesRoundedIntegers(t *testing.T) {
 	const microsecond = int64(1_700_000_000_123_457_000)
 	for _, value := range []any{
 		int64(1<<53 + 1), int64(-1<<53 - 1), uint64(math.MaxUint64), microsecond, time.Duration(math.MaxInt64),
-		[]int64{1<<53 + 1}, map[string]any{"id": microsecond}, struct{ ID int64 }{microsecond}, []any{"123456789 €€€€€€", int64(1<<53 + 1)},
+		[]int64{1<<53 + 1}, map[string]any{"id": microsecond}, struct{ ID int64 }{microsecond}, []any{"123456789 €€€€€€", math.Pi, int64(1<<53 + 1)},
 	} {
 		_, err := transfer[any](value)
 		require.ErrorContains(t, err, advice, "%T %[1]v", value)
