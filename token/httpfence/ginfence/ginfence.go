@@ -38,7 +38,8 @@ import (
 // gin-contrib/gzip does.
 //
 // Apart from the guard's headers, handlers that neither fail nor time out give the same answer as
-// without the middleware. Those of a write cannot hijack the connection.
+// without the middleware. The exception is a handler that answers twice, with gin-contrib/gzip
+// before the guard. The handlers of a write cannot hijack the connection.
 func Middleware(guard *httpfence.Guard) gin.HandlerFunc {
 	return func(c *gin.Context) {
 		// Only the guard may run the remaining handlers. Unless they have returned, Gin would run

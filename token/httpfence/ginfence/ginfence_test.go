@@ -92,12 +92,20 @@ type answer struct {
 // send serves router, and sends it one request through transport.
 func send(t *testing.T, router *gin.Engine, transport httpfence.Transport, method, query string) answer {
 	t.Helper()
+	return sendWith(t, router, method, query, func(base http.RoundTripper, r *http.Request) (*http.Response, error) {
+		transport.Base = base
+		return transport.RoundTrip(r)
+	})
+}
+
+// sendWith is like send, but lets roundTrip send the request through the server's transport.
+func sendWith(t *testing.T, router *gin.Engine, method, query string, roundTrip func(http.RoundTripper, *http.Request) (*http.Response, error)) answer {
+	t.Helper()
 	server := httptest.NewServer(router)
 	defer server.Close()
-	transport.Base = server.Client().Transport
 	request, err := http.NewRequestWithContext(t.Context(), method, server.URL+path+query, nil)
 	require.NoError(t, err)
-	response, err := transport.RoundTrip(request)
+	response, err := roundTrip(server.Client().Transport, request)
 	if err != nil {
 		return answer{err: err}
 	}
@@ -298,8 +306,13 @@ func breakAfter(part string) gin.HandlerFunc {
 func TestMiddleware_NeverConfirmsPartOfRead(t *testing.T) {
 	for name, l := range layouts {
 		router := newRouter(t, l, breakAfter("half"))
-		require.Error(t, send(t, router, holder, http.MethodGet, "").err, name)
-		require.Error(t, send(t, router, sharedHolder, http.MethodGet, "").err, name)
+		for _, reader := range []http.Header{{}, {httpfence.TokenHeader: {"5"}}, {httpfence.TokenHeader: {"5"}, httpfence.SharedHeader: {"true"}}} {
+			got := sendWith(t, router, http.MethodGet, "", func(base http.RoundTripper, r *http.Request) (*http.Response, error) {
+				r.Header = reader
+				return base.RoundTrip(r)
+			})
+			require.True(t, got.err != nil || got == answer{status: 500}, "%s, with %v: %v", name, reader, got)
+		}
 	}
 	large := newRouter(t, layout{}, breakAfter(largeBody))
 	require.Error(t, send(t, large, holder, http.MethodGet, "").err)

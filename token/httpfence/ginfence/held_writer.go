@@ -183,9 +183,20 @@ func (w *heldWriter) finish(failed bool) {
 	confirmed := sent && hasToken
 	hasPartOfRead := !w.isWrite && w.Size() > 0
 	if failed && w.Status() < http.StatusBadRequest && (confirmed || hasPartOfRead) {
-		_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(pastDeadline) // may be unsupported
+		w.abort()
 	}
 	if !w.released {
 		w.release(failed)
+	}
+}
+
+// abort breaks the connection. Gin's compressor does not support that. It would complete the part
+// of a read's body as a valid response, so a part that is still held is replaced by a 500.
+func (w *heldWriter) abort() {
+	err := http.NewResponseController(w.ResponseWriter).SetWriteDeadline(pastDeadline)
+	if err != nil && !w.isWrite && w.held != nil {
+		w.held = nil
+		w.Header().Del("Content-Length")
+		w.ResponseWriter.WriteHeader(http.StatusInternalServerError)
 	}
 }
