@@ -76,10 +76,10 @@ func TestCall_FullLinkCarriesUsefulMessages(t *testing.T) {
 	}
 }
 
-// The workers wait for 4 of their 5 seconds, so every call is in time if the order is kept.
+// The workers wait for 4.4 of their 5 seconds, so every call is in time if the order is kept.
 func TestCall_BusyLinkKeepsOrder(t *testing.T) {
 	const (
-		workers = 200
+		workers = 220
 		timeout = 5 * time.Second
 	)
 	runPair(t, func(p *pair) {
