@@ -127,7 +127,7 @@ func (r *Router[S]) DoLocal(ctx context.Context, key string, local func(context.
 	if s == nil {
 		return ErrNotOwner
 	}
-	return s.do(ctx, key, local)
+	return s.do(ctx, key, 0, local)
 }
 
 // checkCall returns the error of a call that must not begin.
@@ -161,7 +161,7 @@ type funcCarrier[S any] struct {
 }
 
 func (c *funcCarrier[S]) runHere(ctx context.Context, s *server[S]) error {
-	return s.do(ctx, c.key, c.local)
+	return s.do(ctx, c.key, 0, c.local)
 }
 
 func (c *funcCarrier[S]) forward(ctx context.Context, owner Owner) error { return c.remote(ctx, owner) }

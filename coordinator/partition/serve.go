@@ -138,10 +138,11 @@ func (s *server[S]) wait() {
 	s.running.Wait()
 }
 
-// do waits for the turn of key, and calls local. It returns ErrNotOwner if the server stops first.
-func (s *server[S]) do(ctx context.Context, key string, local func(context.Context, S) error) error {
+// do waits for the turn of key, and calls local. If limit is positive, it waits for at most that
+// long. It returns ErrNotOwner if the server stops first.
+func (s *server[S]) do(ctx context.Context, key string, limit time.Duration, local func(context.Context, S) error) error {
 	s.counters.WaitingForKey.Add(1)
-	unlock, err := s.keys.LockUnless(ctx, key, s.accepting.Done())
+	unlock, err := s.keys.LockUnless(ctx, key, s.accepting.Done(), limit)
 	s.counters.WaitingForKey.Add(-1)
 	switch {
 	case errors.Is(err, guard.ErrStopped):

@@ -129,14 +129,13 @@ var notServed = callstream.Answer{Status: callstream.StatusNotOwner, Text: "the 
 func (c *callee[S]) runInTurn(s *server[S], handler encodedHandler[S], r callstream.Accepted) callstream.Answer {
 	limit := c.maxWait
 	if deadline := r.Deadline(); !deadline.IsZero() {
-		limit = min(limit, max(time.Until(deadline), 0)/2)
+		halfTime := time.Until(deadline) / 2
+		limit = min(limit, max(halfTime, time.Nanosecond))
 	}
-	waiting, cancel := context.WithTimeout(context.Background(), limit)
-	defer cancel()
 
 	var answer callstream.Answer
 	hasRun := false
-	err := s.do(waiting, r.Key, func(ctx context.Context, state S) (err error) {
+	err := s.do(context.Background(), r.Key, limit, func(ctx context.Context, state S) (err error) {
 		hasRun = true
 		c.log.begin(s.term, r)
 		defer func() {
@@ -151,8 +150,6 @@ func (c *callee[S]) runInTurn(s *server[S], handler encodedHandler[S], r callstr
 		return notServed
 	case !hasRun && errors.Is(err, errTooManyCalls):
 		return c.refuse(r, "%d calls are waiting for the key: try again later", MaxWaitingCalls)
-	case !hasRun && s.keys.Callers(r.Key) == 0: // the key is free, so there is nothing to warn about
-		return failf(callstream.StatusOverloaded, "the call had too little time left to start: try again")
 	case !hasRun:
 		return c.refuse(r, "the key's earlier calls have not finished within %v: try again later", limit)
 	case errors.Is(err, errLeaseEnded): // even a refusal may come from outdated memory

@@ -15,7 +15,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/logs"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/partition"
 )
 
 const (
@@ -38,7 +37,7 @@ func TestService_LogsRefusedAndSlowCalls(t *testing.T) {
 		_, err := b.call(from, secretKey, time.Minute, takeTime(3*time.Second))
 		require.NoError(b, err)
 		_, err = b.call(from, secretKey, time.Nanosecond, succeed)
-		require.ErrorIs(b, err, partition.ErrNotRun, "no time is left to get the key's turn")
+		require.NoError(b, err, "the key is free")
 		require.Empty(b, b.records("level=WARN.* method="), "the service is healthy")
 
 		first := b.start(from, secretKey, order{}, takeTime(3*time.Second+time.Millisecond))

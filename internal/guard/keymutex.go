@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 	"sync"
+	"time"
 )
 
 // ErrTooManyWaiters is returned by Lock when a key already has MaxWaiters waiters.
@@ -12,6 +13,9 @@ var ErrTooManyWaiters = errors.New("too many waiters")
 
 // ErrStopped is returned by LockUnless when its channel is closed.
 var ErrStopped = errors.New("stopped")
+
+// ErrWaitedTooLong is returned by LockUnless when its limit has passed.
+var ErrWaitedTooLong = errors.New("waited too long")
 
 // KeyMutex holds one context-aware mutex per key. Idle keys use no memory. The zero value is ready
 // to use.
@@ -33,35 +37,53 @@ type entry struct {
 // be called exactly once. If ctx is done, Lock returns ctx.Err(), even if the key
 // is free.
 func (m *KeyMutex) Lock(ctx context.Context, key string) (unlock func(), err error) {
-	return m.LockUnless(ctx, key, nil)
+	return m.LockUnless(ctx, key, nil, 0)
 }
 
-// LockUnless is like Lock, but also stops waiting when stop is closed. It may still lock a key that
-// is free.
-func (m *KeyMutex) LockUnless(ctx context.Context, key string, stop <-chan struct{}) (unlock func(), err error) {
+// LockUnless is like Lock, but also stops waiting when stop is closed, or after limit if that is
+// positive. Neither keeps it from locking a key that is free.
+func (m *KeyMutex) LockUnless(ctx context.Context, key string, stop <-chan struct{}, limit time.Duration) (unlock func(), err error) {
 	e, err := m.ref(key)
 	if err != nil {
 		return nil, err
 	}
-	select {
-	case e.sem <- struct{}{}:
-	case <-ctx.Done():
+	if err := e.lock(ctx, stop, limit); err != nil {
 		m.unref(key, e)
-		return nil, ctx.Err()
-	case <-stop:
-		m.unref(key, e)
-		return nil, ErrStopped
+		return nil, err
 	}
 	unlock = func() {
 		<-e.sem
 		m.unref(key, e)
 	}
-	// The select picks at random if both cases are ready.
+	// The key may have been locked although ctx is done.
 	if err := ctx.Err(); err != nil {
 		unlock()
 		return nil, err
 	}
 	return unlock, nil
+}
+
+// lock implements the wait of LockUnless. It needs no timer if the key is free.
+func (e *entry) lock(ctx context.Context, stop <-chan struct{}, limit time.Duration) error {
+	select {
+	case e.sem <- struct{}{}:
+		return nil
+	default:
+	}
+	var tooLate <-chan time.Time
+	if limit > 0 {
+		tooLate = time.After(limit)
+	}
+	select {
+	case e.sem <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-stop:
+		return ErrStopped
+	case <-tooLate:
+		return ErrWaitedTooLong
+	}
 }
 
 // Callers returns the number of callers that hold or wait for key.
