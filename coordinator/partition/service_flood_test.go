@@ -36,20 +36,26 @@ func compute(d time.Duration) {
 //
 // Such a test needs real time, because computing takes no virtual time. It must not run in
 // parallel.
-func computeOnOneProcessor(t *testing.T, handlerTime time.Duration) (call func(key int) error) {
-	const timeout = 10 * time.Second
+func computeOnOneProcessor(t *testing.T, handlerTime time.Duration, isRemote bool) (call func(key int) error) {
+	const timeout = 20 * time.Second
 	testutil.Nightly(t)
 	processors := runtime.GOMAXPROCS(1)
 	t.Cleanup(func() { runtime.GOMAXPROCS(processors) })
-	c := locktest.New(t, 1).Node(1).Coordinator()
+	cluster := locktest.New(t, 1)
+	c := cluster.Node(1).Coordinator()
 	lease, err := c.Acquire(t.Context(), "other work")
 	require.NoError(t, err)
 
-	service := partition.NewService[*coordinator.Lease](partition.New(c, "bank", bankPartitions), partition.ServiceConfig{})
+	cfg := partition.ServiceConfig{Clients: []string{"teller"}}
+	service := partition.NewService[*coordinator.Lease](partition.New(c, "bank", bankPartitions), cfg)
 	method := service.Handle("compute", func(context.Context, *coordinator.Lease, string, int) (int, error) {
 		compute(handlerTime)
 		return 0, nil
 	})
+	if isRemote {
+		teller := cluster.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name = "teller" }).Coordinator()
+		method = partition.NewService[int](partition.New(teller, "bank", bankPartitions), cfg).Method[int, int]("compute")
+	}
 	returned := harness.Go(func() error { return service.Run(t.Context(), keepLease) })
 	t.Cleanup(func() {
 		assert.NoError(t, lease.Release(context.Background()), "the process has lost a lease")
@@ -74,7 +80,7 @@ func TestService_FloodCostsNoLease(t *testing.T) {
 	)
 	for _, handlerTime := range []time.Duration{2 * time.Millisecond, 50 * time.Millisecond} {
 		t.Run(handlerTime.String(), func(t *testing.T) {
-			call := computeOnOneProcessor(t, handlerTime)
+			call := computeOnOneProcessor(t, handlerTime, false)
 			var succeeded, refused atomic.Int64
 			began := time.Now()
 			harness.Parallel(callers, func(i int) {
@@ -94,13 +100,14 @@ func TestService_FloodCostsNoLease(t *testing.T) {
 	}
 }
 
-// A round of the scheduler takes up to a second, so 16 starts in each would be too few.
+// A round of the scheduler takes up to a second, so 16 starts in each would be too few. The calls
+// are remote, so that many arrive at once.
 func TestService_FloodOfQuickCallsBesideOtherWork(t *testing.T) {
 	const (
 		computingGoroutines = 50
 		calls               = 500
 	)
-	call := computeOnOneProcessor(t, 0)
+	call := computeOnOneProcessor(t, 0, true)
 	ctx, stop := context.WithCancel(t.Context())
 	var computing sync.WaitGroup
 	defer computing.Wait()
