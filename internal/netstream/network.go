@@ -42,6 +42,19 @@ func (tcpNetwork) LookupHost(ctx context.Context, host string) ([]string, error)
 	return net.DefaultResolver.LookupHost(ctx, host)
 }
 
+// LimitUnsent makes Send block while the socket has about the given number of bytes that are not
+// yet on their way. By default that can be megabytes, which no later frame can overtake. It does
+// not limit the bytes in flight, and affects only TCP on Linux and macOS.
+func (s *Stream) LimitUnsent(bytes int) {
+	socket, ok := s.raw.(syscall.Conn)
+	if !ok {
+		return
+	}
+	if raw, err := socket.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { osutil.LimitUnsent(fd, bytes) })
+	}
+}
+
 type tcpListener struct{ net.Listener }
 
 // Accept implements net.Listener.
