@@ -81,10 +81,12 @@ func (d *Dashboard) describeSet(ctx context.Context, name string) (setDetails, e
 	if err != nil {
 		return setDetails{}, err
 	}
-	result := shared.get(func() *setResult {
-		// Other requests share the read, so this request must not cancel it.
-		return d.readSet(context.WithoutCancel(ctx), a.node, name)
+	result, err := shared.get(ctx, func(ctx context.Context) *setResult {
+		return d.readSet(ctx, a.node, name)
 	})
+	if err != nil {
+		return setDetails{}, err
+	}
 	details := result.details
 	details.Age = seconds(time.Since(result.at))
 	return details, result.err

@@ -121,17 +121,33 @@ func TestPartitions_SaysWhyItCannotBeRead(t *testing.T) {
 	})
 }
 
+func TestPartitions_CanceledRequestStopsWaiting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{})
+		s.Node(2).Kill()
+		s.Node(3).Kill()
+
+		const patience = setTimeout / 10
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		defer cancel()
+		start := time.Now()
+		_, err := s.dashboard.describeSet(ctx, "orders")
+		require.Equal(t, patience, time.Since(start))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+	})
+}
+
 func TestSetCache_SharesAndBoundsReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var cache setCache
-		slowRead := func() *setResult {
+		slowRead := func(context.Context) *setResult {
 			time.Sleep(time.Second)
 			return new(setResult)
 		}
 		for i := range maxSets {
 			set, err := cache.of(fmt.Sprint(i))
 			require.NoError(t, err)
-			go set.get(slowRead)
+			go func() { _, _ = set.get(t.Context(), slowRead) }()
 		}
 		synctest.Wait()
 		_, err := cache.of("one more")

@@ -1,6 +1,7 @@
 package dashboard
 
 import (
+	"context"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -35,15 +36,24 @@ func TestScan_ReportsIteratorError(t *testing.T) {
 	require.NotEmpty(t, search.Incomplete)
 }
 
+func mustGet(t *testing.T, cache *scanCache, scan func(context.Context) *scanResult) *scanResult {
+	t.Helper()
+	result, err := cache.get(t.Context(), scan)
+	require.NoError(t, err)
+	return result
+}
+
 func TestScanCache_ReusesRecentResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var cache scanCache
-		scan := func() *scanResult { return &scanResult{duration: time.Minute, err: coordinator.ErrUnavailable} }
-		result := cache.get(scan)
+		scan := func(context.Context) *scanResult {
+			return &scanResult{duration: time.Minute, err: coordinator.ErrUnavailable}
+		}
+		result := mustGet(t, &cache, scan)
 		time.Sleep(scanCacheTTL - 1)
-		require.Same(t, result, cache.get(scan))
+		require.Same(t, result, mustGet(t, &cache, scan))
 		time.Sleep(time.Nanosecond)
-		require.NotSame(t, result, cache.get(scan))
+		require.NotSame(t, result, mustGet(t, &cache, scan))
 	})
 }
 
@@ -52,23 +62,23 @@ func TestScanCache_ShowsRecentResultDuringSlowScan(t *testing.T) {
 		const scanTime = time.Second
 		var cache scanCache
 		var scans atomic.Int32
-		scan := func() *scanResult {
+		scan := func(context.Context) *scanResult {
 			scans.Add(1)
 			time.Sleep(scanTime)
 			return new(scanResult)
 		}
-		first := cache.get(scan)
+		first := mustGet(t, &cache, scan)
 		require.NotNil(t, first)
 
 		time.Sleep(scanCacheTTL)
-		require.Same(t, first, cache.get(scan))
-		require.Same(t, first, cache.get(scan))
+		require.Same(t, first, mustGet(t, &cache, scan))
+		require.Same(t, first, mustGet(t, &cache, scan))
 		time.Sleep(scanTime)
-		second := cache.get(scan)
+		second := mustGet(t, &cache, scan)
 		require.NotSame(t, first, second)
 		require.EqualValues(t, 2, scans.Load())
 
 		time.Sleep(scanCacheTTL + scanGrace)
-		require.NotSame(t, second, cache.get(scan), "too old to show")
+		require.NotSame(t, second, mustGet(t, &cache, scan), "too old to show")
 	})
 }

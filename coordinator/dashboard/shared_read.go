@@ -1,6 +1,7 @@
 package dashboard
 
 import (
+	"context"
 	"sync"
 	"time"
 )
@@ -33,17 +34,19 @@ type sharedRead[R readResult] struct {
 // Only a scan of all keys can find the oldest leases, and it takes seconds for a million keys. So
 // that an open page keeps updating meanwhile, get returns the previous result if the scan does not
 // end within scanWait. It waits to the end only if there is no recent result.
-func (s *sharedRead[R]) get(scan func() R) R {
+//
+// If ctx is done first, get returns its error. Other requests share the scan, so the scan goes on.
+func (s *sharedRead[R]) get(ctx context.Context, scan func(context.Context) R) (R, error) {
 	s.mu.Lock()
 	previous := s.result
 	overdue := time.Since(s.expires)
 	if overdue < 0 {
 		s.mu.Unlock()
-		return previous
+		return previous, nil
 	}
 	if s.running == nil {
 		s.running = make(chan struct{})
-		go func() { s.finish(scan()) }()
+		go func() { s.finish(scan(context.WithoutCancel(ctx))) }()
 	}
 	done := s.running
 	s.mu.Unlock()
@@ -54,12 +57,15 @@ func (s *sharedRead[R]) get(scan func() R) R {
 	}
 	select {
 	case <-timeout:
-		return previous
+		return previous, nil
+	case <-ctx.Done():
+		var none R
+		return none, ctx.Err()
 	case <-done:
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.result
+	return s.result, nil
 }
 
 // finish caches the result of the current scan. Slow scans are cached longer, so that scanning

@@ -417,14 +417,17 @@ func (d *Dashboard) health() overview {
 	return v
 }
 
-// sharedScan returns a recent scan of all keys.
+// sharedScan returns a recent scan of all keys. If ctx is done first, it returns a failed scan.
 func (d *Dashboard) sharedScan(ctx context.Context, node *coordinator.Coordinator) *scanResult {
-	return d.scanCache.get(func() *scanResult {
-		// Other requests share the scan, so this request must not cancel it.
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), scanTimeout)
+	result, err := d.scanCache.get(ctx, func(ctx context.Context) *scanResult {
+		ctx, cancel := context.WithTimeout(ctx, scanTimeout)
 		defer cancel()
 		return d.scanKeys(listKeys(ctx, node, "", ""))
 	})
+	if err != nil {
+		return &scanResult{at: time.Now(), err: err}
+	}
+	return result
 }
 
 // setKeys fills in the queues and the lease list.
