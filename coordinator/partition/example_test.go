@@ -49,7 +49,8 @@ func ExampleSet_Run() {
 			if err != nil {
 				return err
 			}
-			// A move cancels ctx, but only a loss cancels the lease's context.
+			// ctx ends when the partition must move to another process. The lease's context
+			// ends only if the lease is lost, so a move lets this item finish.
 			if err := deliver(lease.Context(), item); err != nil {
 				return err
 			}

@@ -38,7 +38,8 @@ func readmeMerge(ctx context.Context, c locker, guard fencer, db *sql.DB, mergeA
 		if err := guard.Accept(ctx, leases); err != nil { // from now on, earlier holders cannot write
 			return err
 		}
-		file, err := mergeAlbums(ctx, db, "tom", "ann") // reads both rows, and uploads to a name that must never be reused
+		// The upload has no guard, so it must use a new name that no earlier holder can overwrite.
+		file, err := mergeAlbums(ctx, db, "tom", "ann") // reads both rows, and uploads the result
 		if err != nil {
 			return err
 		}

@@ -43,6 +43,7 @@ func main() {
 	err = member.Run(ctx, cfg, func(ctx context.Context, c *coordinator.Coordinator) error {
 		// Do not exit when the work fails. The other members need this one's vote.
 		for ctx.Err() == nil {
+			// RecordStale counts rejected writes for the metrics, and returns its argument.
 			log.Print("work stopped: ", handler.RecordStale(work(ctx, c, db)))
 			time.Sleep(time.Second)
 		}

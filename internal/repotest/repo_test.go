@@ -77,7 +77,7 @@ func TestProtocolPackages_ArePure(t *testing.T) {
 	}
 }
 
-// A newcomer should be able to find a package, and to tell it from the others by its name.
+// A package must be easy to find, and its name must tell it from the others.
 func TestPackages_AreShallowAndUniquelyNamed(t *testing.T) {
 	const maxDepth = 4
 	byName := map[string]string{}

@@ -21,11 +21,12 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// This file runs the statements of the billing job that the README, the guide and the runbook show.
+// This file runs the statements of the billing job that the README and the manual show.
 
 const (
 	readme    = "README.md"
 	guide     = "docs/guides/jobs.md"
+	reference = "docs/reference/jobs.md"
 	runbook   = "docs/runbooks/application.md"
 	upgrading = "docs/reference/upgrading.md"
 	example   = "coordinator/periodic/example_test.go"
@@ -79,7 +80,7 @@ func newLedger(t *testing.T, f fixture) ledger {
 func (l ledger) guideWork(t *testing.T) periodic.Work[*sql.Tx] {
 	statements := []string{billingIn(t, guide)}
 	if l.dialect != sqlfence.PostgreSQL {
-		statements = []string{statementIn(t, guide, "Mark, with p.From and p.To"), statementIn(t, guide, "Sum, with p.From twice")}
+		statements = []string{statementIn(t, reference, "Mark, with p.From and p.To"), statementIn(t, reference, "Sum, with p.From twice")}
 	}
 	return func(_ context.Context, p periodic.Period) (func(context.Context, *sql.Tx) error, error) {
 		args := [][]any{{p.From.UTC(), p.To.UTC()}, {p.From.UTC(), p.From.UTC()}}

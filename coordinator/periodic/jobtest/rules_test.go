@@ -492,7 +492,7 @@ func TestPeriodic_EarlierStartWithRowSetBack(t *testing.T) {
 	})
 }
 
-// The test follows the guide's steps for a job that is removed, and added again.
+// The test follows the manual's steps for a job that is removed, and added again.
 func TestPeriodic_RemovedJobReturns(t *testing.T) {
 	runBillingTest(t, func(b *billingTest) {
 		b.startWhenCreated()
@@ -502,7 +502,7 @@ func TestPeriodic_RemovedJobReturns(t *testing.T) {
 		b.exec(`DELETE FROM palisade_job WHERE name = 'billing'`)
 
 		b.sleepUntil(4 * minute)
-		b.exec(statementIn(b.T, guide, "Add the job again"), "billing", time.Now().UTC().Format(time.RFC3339))
+		b.exec(statementIn(b.T, reference, "Add the job again"), "billing", time.Now().UTC().Format(time.RFC3339))
 		b.run(p, steps{})
 		b.requireBills(5*minute+second, "0-1 4-5")
 		require.NotContains(b, b.logs.String(), "ERROR")

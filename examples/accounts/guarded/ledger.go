@@ -199,8 +199,8 @@ func (l *Ledger) Add(ctx context.Context, account, id string, cents int64) (int6
 		defer l.mu.Unlock()
 		l.cents[account] = after
 	}
-	balance, err := resultOf(receipt)
-	return balance, partition.Unchanged(err)
+	balance, refused := resultOf(receipt)
+	return balance, partition.Unchanged(refused) // Unchanged(nil) is nil
 }
 
 // decide returns the balance after cents are added, and the value of that call's receipt.
