@@ -86,7 +86,7 @@ func demo(ctx context.Context, out io.Writer) error {
 	c.Stop(workers[0])
 	report(workers[1:]...)
 
-	c.Heading(fmt.Sprintf("A worker crashes, and its partitions move when its leases expire, within %v", ttl))
+	c.Heading(fmt.Sprintf("A worker crashes, and its partitions move after its leases expire (TTL %v)", ttl))
 	c.Kill(workers[1])
 	report(workers[2:]...)
 
