@@ -70,7 +70,7 @@ func Example() {
 		if resp.StatusCode >= 300 {
 			return errors.New(resp.Status)
 		}
-		text, err := io.ReadAll(resp.Body) // fails if the handler has panicked during its answer
+		text, err := io.ReadAll(resp.Body) // fails if the guard has aborted the answer, as after a panic
 		fmt.Printf("token %s: %s\n", lease.Token(), text)
 		return err
 	}
