@@ -38,8 +38,9 @@ func readmeMerge(ctx context.Context, c locker, guard fencer, db *sql.DB, mergeA
 		if err := guard.Accept(ctx, leases); err != nil { // from now on, earlier holders cannot write
 			return err
 		}
-		// The upload has no guard, so it must use a new name that no earlier holder can overwrite.
-		file, err := mergeAlbums(ctx, db, "tom", "ann") // reads both rows, and uploads the result
+		// mergeAlbums uploads the merged file without a guard. It must use a new file name, so
+		// that no earlier holder can overwrite the file.
+		file, err := mergeAlbums(ctx, db, "tom", "ann") // reads both rows
 		if err != nil {
 			return err
 		}
@@ -63,7 +64,7 @@ func readmeReport(ctx context.Context, c *coordinator.Coordinator, guard fencer,
 }
 
 func readmeSetup(ctx context.Context, db *sql.DB, use func(*coordinator.Coordinator, fencer)) {
-	check(sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL)) // creates the tables for the fences
+	check(sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL)) // creates the guard's tables
 	guard, err := sqlfence.New(db, sqlfence.PostgreSQL, sqlfence.Config{})
 	check(err)
 	c, err := member.Open(ctx, member.Config{Development: true}) // a cluster of one
