@@ -33,7 +33,7 @@ func checkReadAnswer(req *http.Request, resp *http.Response) error {
 	const bypass = "bypass the cache for requests that have a " + TokenHeader
 	if !hasToken(req, resp) {
 		return fmt.Errorf("%w: status %d without the request's %s: a cache, a login page or a route without a guard has answered the read, "+
-			"the handler has panicked, or a gateway drops the header: %s, guard the route, or use another client for it",
+			"the handler has failed or panicked, or a gateway drops the header: %s, guard the route, or use another client for it",
 			ErrNoGuard, resp.StatusCode, TokenHeader, bypass)
 	}
 	if hasOtherNonce(req, resp) {

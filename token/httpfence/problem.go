@@ -22,8 +22,8 @@ var (
 	ErrUnavailable = guard.NewNotApplied("httpfence: unavailable")
 	// ErrNoGuard reports that a response lacks the Fencing-Token header with which a guard
 	// confirms that it has checked the request, or that a cache has answered a read with the
-	// response to an earlier one.
-	ErrNoGuard = errors.New("httpfence: response did not come from a guard")
+	// response to an earlier one. A guard also omits that header if the handler has failed.
+	ErrNoGuard = errors.New("httpfence: response did not come from a guard, or its handler has failed")
 )
 
 // ProblemBase is the common prefix of all problem type URIs.

@@ -11,7 +11,8 @@ import (
 type failureWatch struct {
 	c             *gin.Context
 	earlierErrors []*gin.Error // of the middleware before the guard
-	recorded      bool
+	recorded      bool         // record has found an error or a panic
+	panicked      bool         // record has found a panic
 }
 
 // watchFailure must be called before the guarded handlers run.
@@ -35,7 +36,8 @@ func (f *failureWatch) hasOccurred() bool {
 //  2. A guarded middleware recovers or takes the error, and answers 200 with a message.
 //  3. The handlers return without a panic or an error, and the client finds 200 and its token.
 func (f *failureWatch) record() {
-	f.recorded = f.hasOccurred() || isPanicking()
+	f.panicked = f.panicked || isPanicking()
+	f.recorded = f.hasOccurred() || f.panicked
 }
 
 // isPanicking reports whether the caller runs in a deferred call of a panic, even a recovered one.

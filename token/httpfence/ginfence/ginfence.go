@@ -19,23 +19,25 @@ import (
 // Context.Errors. It blocks while another request has locked the resource; see
 // [httpfence.Guard.Wrap].
 //
-// A request has failed if a handler after the middleware panics or calls Context.Error. The errors
-// of earlier middleware do not count. If a handler calls Context.Error and leaves the status at
-// 200 without a body, the status becomes 500.
+// A read without a token is never held back or aborted.
 //
-// The response to a failed write carries the token only if a guarded handler has sent it with a
-// status of 400 or more. An [httpfence.Transport] reports a 2xx without the token as
-// token.ErrUnknownOutcome.
+// A request with a token that has failed loses the token, so an [httpfence.Transport] reports a
+// 2xx as [httpfence.ErrNoGuard], and for a write also as token.ErrUnknownOutcome. If the token was
+// already sent, the response is aborted. An error status, of 400 or more, keeps the token if it was
+// sent in time. Only the handlers after the middleware count:
 //
-// A read keeps its token after Context.Error. Its response is aborted if a handler calls
-// Context.Error and Context.Abort after it has begun a body, as Gin does when it cannot render the
-// rest.
+//   - A write has failed after a panic, a call of Context.Error, or an error status that comes too
+//     late, because the response has begun with a lower one.
+//   - A read has failed after a panic, or after a body that Context.Error and Context.Abort follow.
+//     Gin calls both when it cannot render the rest of a body.
 //
-// A response is held back until the handlers return, because they can fail after they have
-// answered. It is sent earlier if they flush it, or if its body exceeds 64 KiB. The client then has
-// the status and the token, and a later failure can only abort the rest of the body. Even that is
-// impossible if an earlier middleware has wrapped the ResponseWriter without an Unwrap method, as
-// gin-contrib/gzip does.
+// Handlers can fail after they have answered, so the response to a request with a token is held
+// back until they return. It is sent earlier if they flush it, or if its body exceeds 64 KiB. The
+// rest cannot be aborted if an earlier middleware other than gin-contrib/gzip has wrapped the
+// ResponseWriter without an Unwrap method.
+//
+// With or without a token, if a handler calls Context.Error and leaves the status at 200 without a
+// body, the status becomes 500.
 //
 // Apart from the guard's headers, handlers that neither fail nor time out give the same answer as
 // without the middleware. The exception is a handler that answers twice, with gin-contrib/gzip
@@ -52,11 +54,10 @@ func Middleware(guard *httpfence.Guard) gin.HandlerFunc {
 			}
 		}()
 
-		failure := watchFailure(c)
-		var mode httpfence.Mode
+		var held *heldWriter
 		next := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			mode = httpfence.ModeOf(w)
-			held := newHeldWriter(c, failure, mode == httpfence.ModeWrite)
+			mode := httpfence.ModeOf(w)
+			held = newHeldWriter(c, mode == httpfence.ModeWrite)
 			if mode != httpfence.ModeRead {
 				held.deadline, _ = r.Context().Deadline()
 				defer restoreContext(c.Request.Context(), c)
@@ -66,16 +67,18 @@ func Middleware(guard *httpfence.Guard) gin.HandlerFunc {
 			returned = true
 		})
 		guard.Wrap(next).ServeHTTP(c.Writer, c.Request)
-
-		if !failure.hasOccurred() {
-			return
+		if !returned {
+			return // the guard has rejected the request
 		}
-		if mode == httpfence.ModeWrite {
+
+		// A compressor before the guard may still buffer the body, which Written does not show.
+		isAnswered := held.bodyBytes > 0 || c.Writer.Written()
+		hasSentError := isAnswered && isError(c.Writer.Status())
+		if held.hasFailed() && !hasSentError {
 			// The guard has set the token again, and an error middleware may yet answer 200.
 			c.Writer.Header().Del(httpfence.TokenHeader)
 		}
-		unanswered := !c.Writer.Written() && c.Writer.Status() == http.StatusOK
-		if unanswered {
+		if held.failure.hasOccurred() && !isAnswered && c.Writer.Status() == http.StatusOK {
 			c.Writer.Header().Del("Content-Length") // of a body that could not be read
 			c.Status(http.StatusInternalServerError)
 		}

@@ -41,6 +41,8 @@ var (
 
 	recovery = gin.RecoveryWithWriter(io.Discard)
 	compress = gzip.Gzip(gzip.DefaultCompression)
+	// compressLarge buffers a small body until the handlers have returned.
+	compressLarge = gzip.Gzip(gzip.DefaultCompression, gzip.WithMinLength(1<<10))
 )
 
 // lease is an httpfence.Lease that never ends.
@@ -57,6 +59,7 @@ var layouts = map[string]layout{
 	"recovery before":          {before: gin.HandlersChain{recovery}},
 	"recovery and gzip before": {before: gin.HandlersChain{recovery, compress}},
 	"gzip behind":              {before: gin.HandlersChain{recovery}, behind: gin.HandlersChain{compress}},
+	"buffering gzip before":    {before: gin.HandlersChain{recovery, compressLarge}},
 	"errors as 200 before":     {before: gin.HandlersChain{recovery, answerErrorsWith200}},
 	"errors as 200 behind":     {before: gin.HandlersChain{recovery}, behind: gin.HandlersChain{answerErrorsWith200}},
 }
@@ -124,7 +127,23 @@ func put(t *testing.T, l layout, handler gin.HandlerFunc) answer {
 	return send(t, newRouter(t, l, handler), holder, http.MethodPut, "")
 }
 
+// readWithoutToken serves router, and sends it a GET that has no token.
+func readWithoutToken(t *testing.T, router *gin.Engine) answer {
+	t.Helper()
+	return sendWith(t, router, http.MethodGet, "", http.RoundTripper.RoundTrip)
+}
+
 func fail(c *gin.Context) { _ = c.Error(errFault) }
+
+func failAndAbort(c *gin.Context) {
+	fail(c)
+	c.Abort()
+}
+
+func recoverAndAnswer(c *gin.Context) {
+	defer func() { c.String(http.StatusOK, "%v", recover()) }()
+	panic(errFault)
+}
 
 // steps returns a handler that calls each of handlers in turn.
 func steps(handlers ...gin.HandlerFunc) gin.HandlerFunc {
@@ -216,6 +235,9 @@ func TestMiddleware_KeepsAnswerOfWrite(t *testing.T) {
 		"error with status": {steps(fail, respond(409, "conflict")), answer{status: 409, body: "conflict"}},
 	} {
 		for layoutName, l := range layouts {
+			if layoutName == "buffering gzip before" {
+				continue // even in plain Gin, it garbles a body that comes in parts
+			}
 			t.Run(name+"/"+layoutName, func(t *testing.T) {
 				require.Equal(t, tt.want, put(t, l, tt.handler))
 			})
@@ -225,10 +247,6 @@ func TestMiddleware_KeepsAnswerOfWrite(t *testing.T) {
 
 func TestMiddleware_NeverConfirmsFailedWrite(t *testing.T) {
 	clearErrors := func(c *gin.Context) { c.Errors = nil }
-	recoverAndAnswer := func(c *gin.Context) {
-		defer func() { c.String(http.StatusOK, "%v", recover()) }()
-		panic(errFault)
-	}
 	for name, handler := range map[string]gin.HandlerFunc{
 		"error":                 fail,
 		"204, then error":       steps(setStatus(204), fail),
@@ -255,6 +273,29 @@ func TestMiddleware_NeverConfirmsFailedWrite(t *testing.T) {
 	}
 }
 
+// A middleware cannot commit its transaction after the handler has answered.
+func TestMiddleware_LateErrorStatusFailsWrite(t *testing.T) {
+	cannotCommit := steps((*gin.Context).Next, respond(500, "cannot commit"))
+	for name, l := range layouts {
+		l.behind = slices.Insert(slices.Clone(l.behind), 0, cannotCommit)
+		require.ErrorIs(t, put(t, l, respond(200, "done")).err, httpfence.ErrNoGuard, name)
+	}
+	emptyBody := layout{behind: gin.HandlersChain{cannotCommit, compress}}
+	require.ErrorIs(t, put(t, emptyBody, steps()).err, httpfence.ErrNoGuard)
+}
+
+func TestMiddleware_TimelyErrorStatusKeepsToken(t *testing.T) {
+	handler := steps(respond(404, "missing"), setStatus(500), failAndAbort)
+	for _, method := range []string{http.MethodGet, http.MethodPut} {
+		request := httptest.NewRequest(method, path, nil)
+		request.Header.Set(httpfence.TokenHeader, "5")
+		response := httptest.NewRecorder()
+		newRouter(t, layout{}, handler).ServeHTTP(response, request)
+		require.Equal(t, http.StatusNotFound, response.Code, method)
+		require.Equal(t, "5", response.Result().Header.Get(httpfence.TokenHeader), method)
+	}
+}
+
 // Gin's recovery turns such a panic into a call of Context.Error, and sends no status.
 func TestMiddleware_ConnectionResetRecoveredBehindGuard(t *testing.T) {
 	got := put(t, layout{behind: gin.HandlersChain{recovery}}, panicWith(errReset))
@@ -262,11 +303,28 @@ func TestMiddleware_ConnectionResetRecoveredBehindGuard(t *testing.T) {
 }
 
 func TestMiddleware_AbortsAnswerThatWasSent(t *testing.T) {
-	for name, begin := range map[string]gin.HandlerFunc{
+	beginnings := map[string]gin.HandlerFunc{
 		"large body": respond(200, largeBody),
 		"stream":     steps(respond(200, "a"), flush),
+	}
+	for name, tt := range map[string]struct {
+		method  string
+		failure gin.HandlerFunc
+	}{
+		"write, error":       {http.MethodPut, fail},
+		"write, late status": {http.MethodPut, setStatus(500)},
+		"write, panic":       {http.MethodPut, panicWith(errFault)},
+		"read, error":        {http.MethodGet, failAndAbort},
+		"read, panic":        {http.MethodGet, panicWith(errFault)},
 	} {
-		require.Error(t, put(t, layout{}, steps(begin, fail)).err, name)
+		for beginningName, begin := range beginnings {
+			for layoutName, l := range layouts {
+				t.Run(name+"/"+beginningName+"/"+layoutName, func(t *testing.T) {
+					router := newRouter(t, l, steps(begin, tt.failure))
+					require.Error(t, send(t, router, holder, tt.method, "").err)
+				})
+			}
+		}
 	}
 }
 
@@ -287,8 +345,12 @@ func TestMiddleware_FollowsForwardedWrite(t *testing.T) {
 }
 
 func TestMiddleware_ErrorWithoutStatusIs500(t *testing.T) {
-	for _, name := range []string{"recovery before", "recovery and gzip before", "gzip behind"} {
-		router := newRouter(t, layouts[name], fail)
+	for name, l := range layouts {
+		if strings.HasPrefix(name, "errors as 200") {
+			continue
+		}
+		router := newRouter(t, l, fail)
+		require.Equal(t, answer{status: 500}, readWithoutToken(t, router), name)
 		require.Equal(t, answer{status: 500}, send(t, router, holder, http.MethodPut, ""), name)
 		require.Equal(t, answer{status: 500}, send(t, router, holder, http.MethodGet, ""), name)
 		require.Equal(t, answer{status: 500}, send(t, router, sharedHolder, http.MethodGet, ""), name)
@@ -306,16 +368,43 @@ func breakAfter(part string) gin.HandlerFunc {
 func TestMiddleware_NeverConfirmsPartOfRead(t *testing.T) {
 	for name, l := range layouts {
 		router := newRouter(t, l, breakAfter("half"))
-		for _, reader := range []http.Header{{}, {httpfence.TokenHeader: {"5"}}, {httpfence.TokenHeader: {"5"}, httpfence.SharedHeader: {"true"}}} {
-			got := sendWith(t, router, http.MethodGet, "", func(base http.RoundTripper, r *http.Request) (*http.Response, error) {
-				r.Header = reader
-				return base.RoundTrip(r)
-			})
-			require.True(t, got.err != nil || got == answer{status: 500}, "%s, with %v: %v", name, reader, got)
+		for _, reader := range []httpfence.Transport{holder, sharedHolder} {
+			err := send(t, router, reader, http.MethodGet, "").err
+			require.ErrorIs(t, err, httpfence.ErrNoGuard, name)
+			require.ErrorContains(t, err, "handler has failed", name)
 		}
 	}
-	large := newRouter(t, layout{}, breakAfter(largeBody))
-	require.Error(t, send(t, large, holder, http.MethodGet, "").err)
+	bodyAfterError := newRouter(t, layout{behind: gin.HandlersChain{compressLarge}}, breakAfter("half"))
+	require.ErrorIs(t, send(t, bodyAfterError, holder, http.MethodGet, "").err, httpfence.ErrNoGuard)
+}
+
+func TestMiddleware_PanicRecoveredBehindGuardFailsRead(t *testing.T) {
+	for name, handler := range map[string]gin.HandlerFunc{
+		"panic, then body": recoverAndAnswer,
+		"body, then panic": steps(respond(200, "half"), panicWith(errFault)),
+	} {
+		router := newRouter(t, layout{behind: gin.HandlersChain{recovery}}, handler)
+		require.ErrorIs(t, send(t, router, holder, http.MethodGet, "").err, httpfence.ErrNoGuard, name)
+	}
+}
+
+func TestMiddleware_FailedReadWithoutTokenIsLikePlainGin(t *testing.T) {
+	redirect := func(c *gin.Context) { c.Redirect(http.StatusFound, "/login") }
+	for name, handler := range map[string]gin.HandlerFunc{
+		"redirect":    steps(redirect, failAndAbort),
+		"whole body":  steps(respond(200, "whole"), failAndAbort),
+		"large part":  breakAfter(largeBody),
+		"late status": steps(respond(200, "a"), setStatus(500)),
+		"panic":       steps(respond(200, "a"), panicWith(errFault)),
+	} {
+		for layoutName, l := range layouts {
+			t.Run(name+"/"+layoutName, func(t *testing.T) {
+				plain := gin.New()
+				plain.GET(path, slices.Concat(l.before, l.behind, gin.HandlersChain{handler})...)
+				require.Equal(t, readWithoutToken(t, plain), readWithoutToken(t, newRouter(t, l, handler)))
+			})
+		}
+	}
 }
 
 func TestMiddleware_ReadCanHijack(t *testing.T) {
@@ -344,10 +433,12 @@ func TestMiddleware_ReadKeepsTokenAfterError(t *testing.T) {
 	}
 	for name, handler := range map[string]gin.HandlerFunc{
 		"body, then error":        steps(respond(200, "whole"), fail),
-		"error, abort, then body": steps(fail, (*gin.Context).Abort, respond(200, "whole")),
+		"error, abort, then body": steps(failAndAbort, respond(200, "whole")),
 	} {
-		got := send(t, newRouter(t, layout{}, handler), holder, http.MethodGet, "")
-		require.Equal(t, answer{status: 200, body: "whole"}, got, name)
+		for _, l := range []layout{{}, layouts["buffering gzip before"]} {
+			got := send(t, newRouter(t, l, handler), holder, http.MethodGet, "")
+			require.Equal(t, answer{status: 200, body: "whole"}, got, name)
+		}
 	}
 }
 

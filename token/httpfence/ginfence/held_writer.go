@@ -22,29 +22,47 @@ var pastDeadline = time.Unix(1, 0)
 //
 //  1. A handler answers 200, and Gin sends the header with the token.
 //  2. A middleware between the guard and the handler fails to commit, and calls Context.Error.
-//  3. The client finds 200 and its token. To abort the response needs a write deadline, which
-//     Gin's compressor does not support.
+//  3. The client finds 200 and its token. An abort comes too late if it has the whole response.
+//
+// Without a token, the first byte of the body releases the response. The server sends nothing
+// before that anyway, and isHolding can still drop an empty 200.
 type heldWriter struct {
 	gin.ResponseWriter
 	c        *gin.Context
 	failure  *failureWatch
 	isWrite  bool
+	hasToken bool      // the request has one
 	deadline time.Time // from httpfence.Config.HandlerTimeout, or zero
 
 	held           *heldResponse // nil unless the response has begun, and is not yet released
 	released       bool          // all further calls go to the ResponseWriter
+	bodyBytes      int           // all that the handlers have written
+	hasLateError   bool          // an error status has come after a lower one was final
 	errorsAtStatus int           // the length of Context.Errors when the status was set
 }
 
-func newHeldWriter(c *gin.Context, failure *failureWatch, isWrite bool) *heldWriter {
-	return &heldWriter{ResponseWriter: c.Writer, c: c, failure: failure, isWrite: isWrite, errorsAtStatus: len(c.Errors)}
+// newHeldWriter must be called before the guarded handlers run.
+func newHeldWriter(c *gin.Context, isWrite bool) *heldWriter {
+	return &heldWriter{
+		ResponseWriter: c.Writer,
+		c:              c,
+		failure:        watchFailure(c),
+		isWrite:        isWrite,
+		hasToken:       c.GetHeader(httpfence.TokenHeader) != "",
+		errorsAtStatus: len(c.Errors),
+	}
 }
+
+func isError(status int) bool { return status >= http.StatusBadRequest }
 
 // WriteHeader implements http.ResponseWriter. As in Gin, the status is final once the response has
 // begun.
 func (w *heldWriter) WriteHeader(status int) {
 	if !w.Written() {
 		w.errorsAtStatus = len(w.c.Errors)
+	} else if isError(status) && !isError(w.Status()) {
+		w.hasLateError = true
+		w.failure.record() // the caller may be a recovery
 	}
 	if !w.isHolding() {
 		w.ResponseWriter.WriteHeader(status)
@@ -64,7 +82,9 @@ func (w *heldWriter) WriteHeaderNow() {
 
 // Write implements http.ResponseWriter.
 func (w *heldWriter) Write(p []byte) (int, error) {
-	if !w.released && w.heldBytes()+len(p) > maxHeldBytes {
+	w.bodyBytes += len(p)
+	mayHold := w.bodyBytes == 0 || w.hasToken && w.bodyBytes <= maxHeldBytes
+	if !mayHold {
 		w.releaseEarly()
 	}
 	if w.released {
@@ -134,21 +154,15 @@ func (w *heldWriter) isHolding() bool {
 	return w.held != nil
 }
 
-func (w *heldWriter) heldBytes() int {
-	if w.held == nil {
-		return 0
-	}
-	return w.held.size
-}
-
-// hasFailed reports whether the client must not take the response for a success. For a read, that
-// is so only if its body is cut short. Gin calls Context.Error and Context.Abort when it cannot
-// render the rest of a body.
+// hasFailed reports whether the client must not take the response for a success. [Middleware] has
+// the rules. A read's errors count from its status and not from its body, because a compressor
+// behind the guard can deliver the body after the error that has cut it short.
 func (w *heldWriter) hasFailed() bool {
 	if w.isWrite {
-		return w.failure.hasOccurred()
+		return w.failure.hasOccurred() || w.hasLateError
 	}
-	return w.Size() > 0 && len(w.c.Errors) > w.errorsAtStatus && w.c.IsAborted()
+	isCutShort := w.bodyBytes > 0 && len(w.c.Errors) > w.errorsAtStatus && w.c.IsAborted()
+	return w.failure.panicked || isCutShort
 }
 
 // releaseEarly sends what is held, although the handlers have not returned.
@@ -161,7 +175,7 @@ func (w *heldWriter) releaseEarly() {
 
 // release sends what is held. After a failure, only an error status keeps the token.
 func (w *heldWriter) release(failed bool) {
-	losesToken := failed && w.Status() < http.StatusBadRequest
+	losesToken := failed && !isError(w.Status())
 	if losesToken {
 		w.Header().Del(httpfence.TokenHeader)
 	}
@@ -176,13 +190,12 @@ func (w *heldWriter) release(failed bool) {
 }
 
 // finish releases the response after the handlers have ended. After a failure, it aborts one that
-// has confirmed the write, and one with a part of a read's body.
+// has already sent the token.
 func (w *heldWriter) finish(failed bool) {
-	hasToken := w.Header().Get(httpfence.TokenHeader) != ""
 	sent := w.released || w.ResponseWriter.Written() // Engine.HandleContext bypasses w
-	confirmed := sent && hasToken
-	hasPartOfRead := !w.isWrite && w.Size() > 0
-	if failed && w.Status() < http.StatusBadRequest && (confirmed || hasPartOfRead) {
+	keptToken := w.hasToken && w.Header().Get(httpfence.TokenHeader) != ""
+	confirmed := sent && keptToken && !isError(w.Status())
+	if failed && confirmed {
 		w.abort()
 	}
 	if !w.released {
@@ -190,13 +203,11 @@ func (w *heldWriter) finish(failed bool) {
 	}
 }
 
-// abort breaks the connection. Gin's compressor does not support that. It would complete the part
-// of a read's body as a valid response, so a part that is still held is replaced by a 500.
+// abort makes the client fail when it reads the body. Gin's compressor supports no write deadline,
+// but omits the end of its stream after an error status, even one that comes too late.
 func (w *heldWriter) abort() {
 	err := http.NewResponseController(w.ResponseWriter).SetWriteDeadline(pastDeadline)
-	if err != nil && !w.isWrite && w.held != nil {
-		w.held = nil
-		w.Header().Del("Content-Length")
+	if err != nil {
 		w.ResponseWriter.WriteHeader(http.StatusInternalServerError)
 	}
 }

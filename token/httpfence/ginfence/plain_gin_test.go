@@ -118,7 +118,11 @@ func TestMiddleware_AnswersLikePlainGin(t *testing.T) {
 
 	for range sequences {
 		compression := []string{"none", "none", "before", "behind"}[random.IntN(4)]
-		statuses := []int{200, 200, 201, 204, 304, 401, 500}
+		request := requests[random.IntN(len(requests))]
+		statuses := []int{200, 200, 201, 204, 304}
+		if request.method == http.MethodGet { // a write fails if such a status comes too late
+			statuses = append(statuses, 401, 500)
+		}
 		if compression == "before" {
 			// In plain Gin, the compressor garbles a body after a second, different status.
 			statuses = []int{200}
@@ -145,7 +149,6 @@ func TestMiddleware_AnswersLikePlainGin(t *testing.T) {
 		case "behind":
 			l.behind = append(l.behind, compress)
 		}
-		request := requests[random.IntN(len(requests))]
 		answerOf := func(router *gin.Engine) wholeAnswer {
 			server := httptest.NewServer(router)
 			defer server.Close()
