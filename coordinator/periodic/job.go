@@ -39,8 +39,8 @@ type Job struct {
 
 	// Start is the beginning of the first period. It must be a fixed time in whole seconds, and
 	// never derived from time.Now. Schedule gets its arguments in the zone of Start. Once the row
-	// exists, an earlier Start adds no periods. If the row has never advanced, an earlier Start
-	// stops the job, and the logged error has the statement that corrects the row.
+	// exists, an earlier Start adds no periods, and the next save logs a warning. If the row has
+	// never advanced, the job stops instead, and logs the statement that corrects the row.
 	//
 	// Run creates the job's row only until the first period has ended. After that, a missing row
 	// stops the job, because it may have been renamed and would repeat all its periods. The logged
@@ -95,8 +95,10 @@ func (j Job) validate() error {
 // maxYear is the last year that RFC 3339 can express.
 const maxYear = 9999
 
-// periodFrom returns the period that begins at from.
-func (j Job) periodFrom(from time.Time) (Period, error) {
+// periodFrom returns the period that begins at from. It turns a panic of the schedule into an
+// error, so that a caller that asks about another period than the due one can do without it.
+func (j Job) periodFrom(from time.Time) (_ Period, err error) {
+	defer recoverAsError(&err)
 	to := j.Schedule(from.In(j.Start.Location()))
 	if !to.After(from) || to.UTC().Year() > maxYear {
 		return Period{}, fmt.Errorf("the schedule returns no valid time after %s: check its arguments", formatTime(from))

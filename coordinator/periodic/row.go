@@ -96,5 +96,6 @@ func parseColumn(column, text string) (time.Time, error) {
 
 // isPartial reports whether p does not begin where the schedule ends a period.
 func (j Job) isPartial(p Period) bool {
-	return j.Schedule(p.From.Add(-time.Nanosecond).In(j.Start.Location())).Equal(p.To)
+	earlier, err := j.periodFrom(p.From.Add(-time.Nanosecond))
+	return err == nil && earlier.To.Equal(p.To)
 }

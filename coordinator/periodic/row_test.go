@@ -37,6 +37,7 @@ func TestJob_Validate(t *testing.T) {
 		{func(j *Job) { j.Start = time.Unix(0, 0) }, "after 1970"},
 		{func(j *Job) { j.Start = time.Unix(january.UnixMilli(), 0) }, "9999"},
 		{func(j *Job) { j.Schedule = nil }, "Schedule is nil"},
+		{func(j *Job) { j.Schedule = func(time.Time) time.Time { panic("a bug") } }, "panic: a bug"},
 		{func(j *Job) { j.Schedule = Every(0) }, "no valid time"},
 		{func(j *Job) { j.Schedule = Every(-time.Hour) }, "no valid time"},
 		{func(j *Job) { j.Schedule = Daily(nil, 0, 0) }, "no valid time"},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -79,6 +80,20 @@ func TestPeriodic_ScheduleChanges(t *testing.T) {
 		b.startProcess(steps{})
 		b.requireBills(7*minute+second, "0-1 1-2 2-3 3-7")
 		require.Equal(b, 1, strings.Count(b.logs.String(), "partial period"))
+	})
+}
+
+// The schedule is a finite list, and panics for any time that does not begin one of its periods.
+func TestPeriodic_SchedulePanicsForOtherPeriods(t *testing.T) {
+	runBillingTest(t, func(b *billingTest) {
+		bounds := []time.Time{b.start, b.start.Add(minute), b.start.Add(2 * minute)}
+		b.job.Schedule = func(from time.Time) time.Time {
+			i := slices.IndexFunc(bounds, from.Equal)
+			return bounds[i:][1]
+		}
+		b.startProcess(steps{})
+		b.requireBills(3*minute, "0-1 1-2")
+		require.Regexp(b, "ERROR.*panic: .*out of range", b.logs.String())
 	})
 }
 
@@ -488,8 +503,31 @@ func TestPeriodic_EarlierStartWithRowSetBack(t *testing.T) {
 		b.exec(`INSERT INTO palisade_job VALUES ('billing', ?, ?)`, b.minute(2), b.minute(0))
 		b.startProcess(steps{})
 		b.requireBills(3*minute+second, "0-1 1-2 2-3")
-		require.NotContains(b, b.logs.String(), "ERROR")
+		require.NotRegexp(b, "ERROR|WARN.*periodic", b.logs.String())
 	})
+}
+
+// The job used to start at minute 2.
+func TestPeriodic_EarlierStartAfterFirstSave(t *testing.T) {
+	for name, test := range map[string]struct {
+		finished int
+		bills    string
+	}{
+		"row is unchanged":       {3, "3-4 4-5"},
+		"row is partly set back": {1, "1-2 2-3 3-4 4-5"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runBillingTest(t, func(b *billingTest) {
+				b.sleepUntil(3 * minute)
+				b.exec(`INSERT INTO palisade_job VALUES ('billing', ?, ?)`, b.minute(2), b.minute(test.finished))
+				b.startProcess(steps{})
+				b.startProcess(steps{})
+				b.requireBills(5*minute+second, test.bills)
+				require.Equal(b, 1, strings.Count(b.logs.String(), "earlier Start"))
+				require.Regexp(b, "WARN.*earlier Start.*previous_start="+b.minute(2), b.logs.String())
+			})
+		})
+	}
 }
 
 // The test follows the manual's steps for a job that is removed, and added again.
