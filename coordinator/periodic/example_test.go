@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"fmt"
 	"log"
+	"os"
 	"time"
 	_ "time/tzdata" // for an image without zone files
 
@@ -17,7 +18,6 @@ import (
 var (
 	ctx context.Context          // ends when the process should stop
 	c   *coordinator.Coordinator // from member.Open or coordinator.Connect
-	db  *sql.DB
 )
 
 func check(err error) {
@@ -39,6 +39,8 @@ func bill(ctx context.Context, p periodic.Period) (func(context.Context, *sql.Tx
 
 // Every process of the service runs this. Each month in Berlin gets exactly one invoice.
 func Example() {
+	db, err := sql.Open("pgx", os.Getenv("DATABASE_URL")) // import _ "github.com/jackc/pgx/v5/stdlib"
+	check(err)
 	check(periodic.Migrate(ctx, db, sqlfence.PostgreSQL))
 	guard, err := sqlfence.New(db, sqlfence.PostgreSQL, sqlfence.Config{})
 	check(err)
