@@ -55,6 +55,9 @@ func TestArguments_BoundaryValues(t *testing.T) {
 			harness.RequireHeld(t, lease)
 			require.Equal(t, lease.Token(), n.Inspect(t, "forever").Holder.Token)
 		})
+		step(t, "equal WithPermits options", func() {
+			harness.Release(t, n.Acquire(t, "semaphore", coordinator.WithPermits(1, 2), coordinator.WithPermits(1, 2)))
+		})
 		step(t, "duplicates do not count toward MaxKeys", func() {
 			keys := make([]string, 64*100)
 			for i := range keys {
@@ -219,6 +222,8 @@ func (b *invalidCalls) options() (cases []invalidCall) {
 		{options{coordinator.WithPermits(-1, 3)}, []string{"-1 permits"}},
 		{options{coordinator.WithPermits(4, 3)}, []string{"4 permits", "capacity of 3"}},
 		{options{coordinator.WithPermits(1, 0)}, []string{"capacity is 0"}},
+		{options{coordinator.WithPermits(1, 2), coordinator.WithPermits(1, 5)}, []string{"given twice", "nest two calls"}},
+		{options{coordinator.WithPermits(1, 5), coordinator.WithPermits(2, 5), coordinator.WithPermits(2, 5)}, []string{"given twice"}},
 		{options{coordinator.WithPermits(1, 3), coordinator.WithShared()}, []string{"cannot be combined"}},
 		{options{coordinator.WithPermits(1, 3), coordinator.WithSharedKeys("key")}, []string{"cannot be combined"}},
 		{options{coordinator.WithShared(), coordinator.WithSharedKeys("key")}, []string{"cannot be combined"}},

@@ -26,7 +26,8 @@ type acquireOptions struct {
 	shared, hasPermits, hasMinHold, hasLockDelay, hasTTL bool
 	exclusive, hasWaitTimeout, hasMaxHold, hasID         bool
 
-	election bool // see RequestMeta.Election
+	election      bool // see RequestMeta.Election
+	permitsDiffer bool // WithPermits was given twice, with different values
 }
 
 // Mode determines which leases can hold a key at the same time.
@@ -88,6 +89,10 @@ func WithSharedKeys(keys ...string) AcquireOption {
 // permits, where 1 ≤ n ≤ capacity < 2³¹. Requests are granted in FIFO order, so small
 // requests cannot starve a large one. It cannot be combined with [WithShared].
 //
+// The values apply to every key of the request, so two WithPermits options that differ fail with
+// [ErrInvalid]. To combine a limit for each tenant with a common one, nest two calls, with the
+// tenant's key outside. In the other order, one tenant's waiting calls hold the common permits.
+//
 // A request waits until its permits and those of the holders fit within its own capacity, so a
 // rollout can change the capacity of a key that is in use. While a key is in use as a semaphore,
 // exclusive and shared requests for it fail with [ErrModeMismatch].
@@ -95,7 +100,12 @@ func WithSharedKeys(keys ...string) AcquireOption {
 // A semaphore's tokens are not write fences. Its holders have different tokens, so a guard
 // would reject all but the newest.
 func WithPermits(n, capacity int) AcquireOption {
-	return func(o *acquireOptions) { o.permits, o.capacity, o.hasPermits = n, capacity, true }
+	return func(o *acquireOptions) {
+		if o.hasPermits && (o.permits != n || o.capacity != capacity) {
+			o.permitsDiffer = true
+		}
+		o.permits, o.capacity, o.hasPermits = n, capacity, true
+	}
 }
 
 // WithMinHold keeps the key locked until at least d after the grant, even if the lease is

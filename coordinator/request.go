@@ -138,6 +138,9 @@ func (r *request) validateMode(p *problems) {
 	}
 	switch {
 	case !r.hasPermits:
+	case r.permitsDiffer:
+		p.addf("WithPermits is given twice with different values, but applies to every key of a request: " +
+			"for two limits, nest two calls, with the narrower key, such as a tenant's, outside")
 	case r.capacity < 1 || r.capacity > math.MaxInt32:
 		p.addf("capacity is %d: must be 1 to %d", r.capacity, math.MaxInt32)
 	case r.permits < 1 || r.permits > r.capacity:
