@@ -27,6 +27,11 @@ var errNeedsUpload = errors.New("no pending version")
 // the token and the key both before the upload and when it commits. The upload
 // does not block other writers. Canceling ctx cannot interrupt a blocked body.Read.
 //
+// To repeat a failed Put, open the source again. Do not rewind it, because the store may still be
+// reading it. If body is an [io.Seeker] that is not at its start, or that another reader advances
+// during the upload, Put returns [token.ErrInvalid], unless it replays a receipt. To write a part
+// of a file, use [io.NewSectionReader]. Put cannot tell whether any other body was read before.
+//
 // Put normally costs two reads and two writes. An idempotency key adds two reads, and one write
 // once the pointer is full of receipts. If the pointer changes 32 times during the upload,
 // [Guard.DeleteUnreferenced] may consider the upload abandoned. Put then copies it to a new
@@ -74,7 +79,7 @@ func (g *Guard) Put(ctx context.Context, lease token.Lease, body io.Reader) (rec
 		case !errors.Is(err, errNeedsUpload):
 			return token.Receipt{}, err
 		case v.Name == "":
-			v, err = g.upload(ctx, name, body)
+			v, err = g.uploadWhole(ctx, name, body)
 		default:
 			v, err = g.copyVersion(ctx, w.Resource, v, name)
 		}
@@ -126,10 +131,45 @@ func (g *Guard) upload(ctx context.Context, name Name, body io.Reader) (version,
 	return version{Name: name, Bytes: d.bytes, SHA256: d.sum()}, nil
 }
 
+// uploadWhole is like upload, but fails if it can tell that the version would lack a part of body.
+// That happens if a caller uses one file for two calls:
+//
+//  1. The first Put reads some or all of the file, and fails.
+//  2. The caller repeats the Put, which reads only the rest.
+//  3. That Put commits the rest as the content, and its receipt turns later attempts into replays.
+//
+// Rewinding the file does not help. The HTTP client of the first call may still be reading it, and
+// would take bytes from the second call. So the offset is checked after the upload too.
+func (g *Guard) uploadWhole(ctx context.Context, name Name, body io.Reader) (version, error) {
+	if err := checkOffset(body, 0); err != nil {
+		return version{}, err
+	}
+	v, err := g.upload(ctx, name, body)
+	if err != nil {
+		return version{}, err
+	}
+	return v, checkOffset(body, v.Bytes)
+}
+
+// checkOffset returns token.ErrInvalid if body can seek, and is past the bytes that were uploaded.
+func checkOffset(body io.Reader, uploaded int64) error {
+	seeker, ok := body.(io.Seeker)
+	if !ok {
+		return nil
+	}
+	offset, err := seeker.Seek(0, io.SeekCurrent)
+	canSeek := err == nil // a pipe is an *os.File too
+	if canSeek && offset > uploaded {
+		return fmt.Errorf("%w: the body is at offset %d, but this call has read %d bytes: "+
+			"open the source again for each call, or pass a part of it with io.NewSectionReader", token.ErrInvalid, offset, uploaded)
+	}
+	return nil
+}
+
 func (g *Guard) copyVersion(ctx context.Context, resource string, from version, to Name) (version, error) {
 	r, err := g.openVersion(ctx, resource, from)
 	if errors.Is(err, ErrNotFound) {
-		return version{}, fmt.Errorf("%w: the resource changed too often during the upload; call Put again", ErrUploadDeleted)
+		return version{}, fmt.Errorf("%w: the resource changed too often during the upload; call Put again with the whole content", ErrUploadDeleted)
 	}
 	if err != nil {
 		return version{}, err

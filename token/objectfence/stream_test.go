@@ -51,6 +51,56 @@ func TestPut_TokensAndKeys(t *testing.T) {
 	require.NoError(t, iotest.TestReader(r, []byte("new")))
 }
 
+func TestPut_RefusesBodyThatWasRead(t *testing.T) {
+	ctx := t.Context()
+	store := newMemStore()
+	g := newGuard(t, store)
+	body := strings.NewReader("content")
+	store.setFault(func(func() (ETag, error)) (ETag, error) { return Absent, ErrRejected })
+	_, err := g.Put(ctx, keyed(5, 0), body)
+	require.ErrorIs(t, err, ErrRejected)
+
+	store.setFault(nil)
+	objects := store.names("")
+	_, err = g.Put(ctx, keyed(5, 0), body)
+	require.ErrorIs(t, err, token.ErrInvalid)
+	require.ElementsMatch(t, objects, store.names(""), "nothing is uploaded")
+
+	_, err = g.Put(ctx, keyed(5, 0), io.NewSectionReader(body, 3, 4))
+	require.NoError(t, err)
+	receipt, err := g.Put(ctx, keyed(5, 0), body)
+	require.NoError(t, err)
+	require.True(t, receipt.Replayed)
+	require.Equal(t, "tent", contentOf(t, g, "r"))
+}
+
+// sharedBody loses a byte to another reader before each Read.
+type sharedBody struct{ io.ReadSeeker }
+
+func (b sharedBody) Read(p []byte) (int, error) {
+	_, _ = io.CopyN(io.Discard, b.ReadSeeker, 1)
+	return b.ReadSeeker.Read(p)
+}
+
+func TestPut_RefusesBodyWithSecondReader(t *testing.T) {
+	g := newGuard(t, newMemStore())
+	_, err := g.Put(t.Context(), keyed(5, 0), sharedBody{strings.NewReader("content")})
+	require.ErrorIs(t, err, token.ErrInvalid)
+	require.Empty(t, contentOf(t, g, "r"))
+}
+
+func TestPut_AcceptsPipe(t *testing.T) {
+	r, w, err := os.Pipe()
+	require.NoError(t, err)
+	defer r.Close()
+	_, err = w.WriteString("content")
+	require.NoError(t, errors.Join(err, w.Close()))
+	g := newGuard(t, newMemStore())
+	_, err = g.Put(t.Context(), keyed(5, 0), r)
+	require.NoError(t, err)
+	require.Equal(t, "content", contentOf(t, g, "r"))
+}
+
 // Each case runs other operations between the upload and the commit.
 func TestPut_ConcurrentOperations(t *testing.T) {
 	for name, tc := range map[string]struct {
