@@ -1,6 +1,7 @@
 package objectfence
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -16,7 +17,8 @@ const CheckName Name = "check"
 // Check verifies that store accepts a write exactly if its precondition holds, and returns
 // [ErrNoConditionalWrites] if it does not. A server or proxy that ignores If-Match would report
 // success while accepting stale writes. A [Guard] runs Check before its first write. Call it at
-// startup too, so that such a store stops a rollout.
+// startup too, and fail the readiness probe until it passes, so that such a store stops a rollout.
+// Check returns [ErrCorrupt] if it reads back other bytes than it has written.
 //
 // Check works on an object of its own, so concurrent checks do not delay each other. It costs two
 // Gets, six PutIf calls and one Remove. If a write fails, as on an overloaded server, Check makes
@@ -189,13 +191,19 @@ func checkPreconditions(ctx context.Context, store Store) error {
 	if _, err := store.Get(ctx, name); err != nil && !errors.Is(err, ErrNotFound) {
 		return err
 	}
-	if err := putOnce(ctx, store, name, newCheckBody(), Absent); err != nil {
+	body := newCheckBody()
+	if err := putOnce(ctx, store, name, body, Absent); err != nil {
 		return fmt.Errorf("create: %w", err)
 	}
 	defer removeCheckObject(ctx, store, name)
 	created, err := store.Get(ctx, name)
 	if err != nil {
 		return err
+	}
+	if !bytes.Equal(created.Body, body) {
+		// The AWS SDK frames an upload in order to append a checksum. Some servers store the frames.
+		return fmt.Errorf("%w: wrote %q, but read back %.128q; if an S3 server has added lines, "+
+			"set AWS_REQUEST_CHECKSUM_CALCULATION=when_required", ErrCorrupt, body, created.Body)
 	}
 
 	mustFail := func(desc string, target func() Name, match ETag) error {

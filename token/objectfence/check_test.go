@@ -2,6 +2,7 @@ package objectfence
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -46,6 +47,16 @@ func TestGuard_ChecksStoreBeforeFirstWrite(t *testing.T) {
 	for _, err := range []error{doErr, putErr, deleteErr, resetErr, g.Accept(ctx, w)} {
 		require.ErrorIs(t, err, ErrNoConditionalWrites)
 	}
+	require.Empty(t, store.names(""))
+}
+
+func TestCheck_RefusesStoreThatAltersContent(t *testing.T) {
+	store := newMemStore()
+	err := Check(t.Context(), putStore{store, func(ctx context.Context, name Name, body []byte, match ETag) (ETag, error) {
+		framed := fmt.Appendf(nil, "%x\r\n%s\r\n0\r\n\r\n", len(body), body)
+		return store.PutIf(ctx, name, framed, match)
+	}})
+	require.ErrorIs(t, err, ErrCorrupt)
 	require.Empty(t, store.names(""))
 }
 

@@ -122,5 +122,6 @@ var (
 	// ErrCorrupt reports an invalid pointer or receipt, a missing or altered version, or receipts
 	// that are newer than their pointer, as after a restore. Writes that need the object fail until
 	// it is repaired, because a guess could accept a stale writer, or repeat or skip a write.
+	// [Check] returns it for a store that alters what is written.
 	ErrCorrupt = errors.New("objectfence: corrupt object")
 )
