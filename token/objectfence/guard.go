@@ -46,7 +46,8 @@ type Config struct {
 // The key of a [token.Lease] names the resource. If you have only a token, pass a [token.Write]. A
 // write returns [token.ErrInvalid] if the lease is shared or of a semaphore. So does any call that
 // would cover several keys of a lease set, because a store swaps one object at a time. A
-// pointer has no room for a [token.Fingerprint], so a write with one is invalid too.
+// call for each key is possible, but those calls are not atomic together. A pointer has no room for
+// a [token.Fingerprint], so a write with one is invalid too.
 //
 // Until the store has passed [Check] once for this guard, each call that may change a pointer waits
 // for Check first, and returns its error. So reuse a guard. Concurrent calls share one check. It
@@ -93,6 +94,10 @@ func New(config Config) (*Guard, error) {
 	maxKeys := cmp.Or(config.MaxIdempotencyKeys, DefaultMaxIdempotencyKeys)
 	return &Guard{store: config.Store, maxKeys: max(maxKeys, minPointerReceipts)}, nil
 }
+
+// Format implements [fmt.Formatter]. It prints only the type, whatever the verb, so that
+// g can be printed while it is in use.
+func (g *Guard) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "objectfence.Guard") }
 
 // Accept raises the fence of the lease's key to its token without changing the content. A new
 // holder calls it before reading.
@@ -364,13 +369,15 @@ func cloneValue(value []byte) []byte { return append([]byte(nil), value...) }
 //
 // A listed version may belong to a write in progress. DeleteUnreferenced therefore
 // first swaps the pointer, keeping its fence and version, which makes [Guard.Do]
-// start over. It keeps an uncommitted upload of [Guard.Put] until the fence exceeds
-// its token or the pointer has changed 32 times. It deletes nothing if the resource
-// has no pointer. A [Reader] of a replaced version may fail once that is deleted.
+// start over. So the interval between calls must far exceed the time of a write.
+//
+// It keeps an uncommitted upload of [Guard.Put] until the fence exceeds its token or the pointer
+// has changed 32 times. It deletes nothing if the resource has no pointer. A [Reader] of a replaced
+// version may fail once that is deleted.
 //
 // It blocks and fails like [Guard.Accept], but checks no token. It costs one List
 // and one Get. If there is anything to delete, it adds one PutIf, and one Remove
-// per version.
+// per version, with up to 32 at a time.
 func (g *Guard) DeleteUnreferenced(ctx context.Context, resource string) (deleted int, err error) {
 	if err := guard.ValidateResource(resource); err != nil {
 		return 0, err
@@ -403,10 +410,11 @@ func (g *Guard) DeleteUnreferenced(ctx context.Context, resource string) (delete
 	if err != nil {
 		return 0, err
 	}
-	for i, name := range garbage {
+	count, err := deleteEach(garbage, func(name Name) (bool, error) {
 		if err := g.store.Remove(ctx, name); err != nil {
-			return i, fmt.Errorf("delete version of %.64q: %w", resource, err)
+			return false, fmt.Errorf("delete version of %.64q: %w", resource, err)
 		}
-	}
-	return len(garbage), nil
+		return true, nil
+	})
+	return int(count), err
 }

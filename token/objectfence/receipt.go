@@ -132,7 +132,7 @@ func (g *Guard) archiveDropped(ctx context.Context, cur, next pointer) error {
 // age below one millisecond returns [token.ErrInvalid]. Other errors are those of [Guard.Highest].
 //
 // It costs one List, one Get for each receipt outside the pointer, and one Remove for each that it
-// deletes. It blocks until it is finished or ctx is done.
+// deletes, with up to 32 requests at a time. It blocks until it is finished or ctx is done.
 func (g *Guard) PruneReceiptsOf(ctx context.Context, resource string, age time.Duration) (deleted int64, err error) {
 	if err := guard.ValidateResource(resource); err != nil {
 		return 0, err
@@ -145,19 +145,21 @@ func (g *Guard) PruneReceiptsOf(ctx context.Context, resource string, age time.D
 	if err != nil {
 		return 0, fmt.Errorf("list receipts of %.64q: %w", resource, err)
 	}
-	for _, name := range names {
+	return deleteEach(names, func(name Name) (bool, error) {
 		receipt, err := g.readArchived(ctx, resource, name)
-		switch {
-		case errors.Is(err, ErrNotFound):
-			// A concurrent call has deleted it.
-		case err != nil:
-			return deleted, err
-		case receipt.Archived.Before(cutoff):
-			if err := g.store.Remove(ctx, name); err != nil {
-				return deleted, fmt.Errorf("delete receipt of %.64q: %w", resource, err)
-			}
-			deleted++
+		if errors.Is(err, ErrNotFound) {
+			return false, nil // a concurrent call has deleted it
 		}
-	}
-	return deleted, nil
+		if err != nil {
+			return false, err
+		}
+		isOld := receipt.Archived.Before(cutoff)
+		if !isOld {
+			return false, nil
+		}
+		if err := g.store.Remove(ctx, name); err != nil {
+			return false, fmt.Errorf("delete receipt of %.64q: %w", resource, err)
+		}
+		return true, nil
+	})
 }
