@@ -6,8 +6,8 @@
 // leadership: the leader keeps its term through a failover that is shorter than its lease.
 //
 // Most programs need only [Election.Run], which corresponds to client-go's LeaderElector.Run
-// but campaigns again after a loss. Campaign, Resign, Leader and Observe correspond to the
-// methods of etcd's concurrency.Election. There is no Proclaim: a term has one value.
+// but campaigns again after a loss or an error. Campaign, Resign, Leader and Observe correspond to
+// the methods of etcd's concurrency.Election. There is no Proclaim: a term has one value.
 //
 // A paused leader can resume after the next leader was elected. Send the term with every write,
 // and check it at the resource; see package [token].
@@ -66,6 +66,10 @@ func New(c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOpti
 	return &Election{c: c, key: strings.Clone(key), opts: slices.Clone(opts)}
 }
 
+// Format implements [fmt.Formatter]. It prints only the key, whatever the verb, so that
+// e can be printed while it is in use.
+func (e *Election) Format(f fmt.State, _ rune) { _, _ = fmt.Fprintf(f, "election for %q", e.key) }
+
 // Campaign blocks until this candidate is elected or ctx is done. It publishes value, which
 // has the limits of [coordinator.WithMetadata]. ctx limits only the wait.
 //
@@ -115,7 +119,7 @@ func (e *Election) Resign(ctx context.Context) error {
 	return nil
 }
 
-// Bounds of the exponential backoff after a failed campaign or a stale token.
+// Bounds of the exponential backoff after a failed campaign or term.
 const (
 	minBackoff = 50 * time.Millisecond
 	maxBackoff = 5 * time.Second
@@ -127,14 +131,19 @@ const (
 //
 //   - If the lease is lost or revoked, Run cancels lead's context with the lease's error as the
 //     cause. It ignores lead's result and campaigns again, behind the other candidates.
-//   - If lead returns an error that wraps [token.ErrStale] while it is still the leader, Run logs
-//     a warning, resigns, and campaigns again for a higher token. While new tokens are stale too,
+//   - If lead returns an error while it is still the leader, Run logs and counts the error,
+//     resigns, and campaigns again, which also replaces a stale token. While terms keep failing,
 //     the delay between campaigns grows from 50 milliseconds to 5 seconds.
-//   - If lead returns anything else while it is still the leader, even nil, Run returns that.
+//   - If lead returns nil while it is still the leader, Run returns nil.
 //   - If ctx is done, or the Coordinator starts to shut down, Run cancels lead's context. It
 //     returns the context's error or [coordinator.ErrClosed], unless lead fails with another
-//     error. Shutdown waits for lead to return.
+//     error than [token.ErrStale]. Shutdown waits for lead to return.
+//   - Once [coordinator.Coordinator.Run] is stopping, Run returns an error of lead even if ctx is
+//     not done, as with [context.WithoutCancel].
 //   - If lead panics, the term ends, any lock-delay applies, and the panic continues.
+//
+// To stop on an error, cancel ctx without a cause, and return the error from lead. For work that
+// runs once, use [coordinator.Coordinator.Do].
 //
 // Run retries a campaign that fails with ErrUnavailable, ErrLimitExceeded,
 // ErrLeaseLost or ErrRevoked, after a backoff of up to 5 seconds. The Coordinator's observers
@@ -158,28 +167,36 @@ func (e *Election) Run(ctx context.Context, value string, lead func(context.Cont
 	for backoff := minBackoff; running.Err() == nil; {
 		var lease *coordinator.Lease
 		var elected time.Time
+		var leadErr error
 		err := e.c.Do(running, e.key, func(ctx context.Context, l *coordinator.Lease) error {
 			lease = l
 			elected = time.Now()
 			candidate.Lead(l.Context())
-			return lead(ctx, l)
+			leadErr = lead(ctx, l)
+			return leadErr
 		}, e.options(value)...)
 		switch {
 		case lease != nil && lease.State() == coordinator.StateLost: // err may be about another lease
 			backoff = minBackoff
 			continue
-		case lease != nil && errors.Is(err, token.ErrStale):
-			// Suppose that a process of another cluster, such as a developer's, writes once to the
-			// leader's database. Tokens follow the clock, so the fence now exceeds the tokens of
-			// the leader and of all queued candidates. If Run returned the error, it would end in
-			// each of them in turn, although a new request gets a token above the fence.
-			process.Elections().StaleTerms.Add(1)
-			e.c.Logger().Warn("the leader's token is stale; campaigning again", "key", e.key, "token", lease.Token(), "cause", err)
+		case running.Err() != nil && (err == nil || process.IsCancellation(running, err)):
+			continue
+		case running.Err() != nil && errors.Is(leadErr, token.ErrStale):
+			e.reportFailure(lease, leadErr)
+			continue
+		case leadErr != nil:
+			// Coordinator.Run waits for its work. If that work ignores the signal, and lead keeps
+			// failing, more campaigns would keep the process from stopping.
+			if running.Err() != nil || process.Stopping().Err() != nil {
+				return err
+			}
+			// Suppose that the leader's database is down, and that Run returned the error. Each
+			// candidate would be elected, fail and return in turn. The members among them would
+			// stop, and the cluster would lose its quorum.
+			e.reportFailure(lease, leadErr)
 			if time.Since(elected) > maxBackoff { // after a long term, this is a new failure
 				backoff = minBackoff
 			}
-		case running.Err() != nil && (err == nil || process.IsCancellation(running, err)):
-			continue
 		case lease != nil || !isTemporary(err):
 			return err
 		}
@@ -193,6 +210,23 @@ func (e *Election) Run(ctx context.Context, value string, lead func(context.Cont
 		return err
 	}
 	return errors.Join(coordinator.ErrClosed, e.c.Status().Err)
+}
+
+// reportFailure counts and logs a term that has ended because lead returned err.
+func (e *Election) reportFailure(lease *coordinator.Lease, err error) {
+	elections := bridge.AdminOf(e.c).Elections()
+	attrs := []any{"key", e.key, "token", lease.Token(), "cause", err}
+	if errors.Is(err, token.ErrStale) {
+		// A stale token has alerts of its own, because the cause is often outside the program.
+		// Suppose that a process of another cluster, such as a developer's, writes once to the
+		// leader's database. Tokens follow the clock, so the fence now exceeds the tokens of the
+		// leader and of all queued candidates. Only a new campaign gets a token above the fence.
+		elections.StaleTerms.Add(1)
+		e.c.Logger().Warn("the leader's token is stale; campaigning again", attrs...)
+		return
+	}
+	elections.FailedTerms.Add(1)
+	elections.FailureLog.Log("the leader has failed; campaigning again", attrs...)
 }
 
 func isTemporary(err error) bool {

@@ -24,6 +24,8 @@ func TestMain(m *testing.M) { harness.Main(m) }
 
 const key = "leader"
 
+var errDatabase = errors.New("database is down")
+
 type fixture struct {
 	*testing.T
 	cluster *locktest.Cluster
@@ -165,7 +167,7 @@ func TestRun_Returns(t *testing.T) {
 		for _, test := range []struct {
 			cancel       bool
 			result, want error
-		}{{false, nil, nil}, {false, other, other}, {true, nil, context.Canceled}, {true, other, other}, {true, joined, joined}} {
+		}{{false, nil, nil}, {true, nil, context.Canceled}, {true, other, other}, {true, joined, joined}} {
 			c := f.run(e, "")
 			term := receive(f, c.terms)
 			if test.cancel {
@@ -291,30 +293,55 @@ func TestRun_ReplacesStaleTokens(t *testing.T) {
 	})
 }
 
-func TestRun_BacksOffWhileTokensAreStale(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t, 1)
-		c := f.run(newElection(f.admin), "")
-		receive(f, c.terms)
-		timeToNextTerm := func() time.Duration {
-			start := time.Now()
+func TestRun_BacksOffWhileTermsFail(t *testing.T) {
+	otherKey := fmt.Errorf("another key: %w", coordinator.ErrLeaseLost)
+	for _, failure := range []error{errDatabase, token.ErrStale, context.Canceled, coordinator.ErrInvalid, otherKey} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFixture(t, 1)
+			c := f.run(newElection(f.admin), "")
+			last := receive(f, c.terms)
+			timeToNextTerm := func() time.Duration {
+				start := time.Now()
+				c.result <- failure
+				next := receive(f, c.terms)
+				require.ErrorIs(t, last.Err(), coordinator.ErrReleased)
+				last = next
+				return time.Since(start)
+			}
+			require.Less(t, timeToNextTerm(), 100*time.Millisecond)
+			for range 10 {
+				require.Less(t, timeToNextTerm(), 6*time.Second)
+			}
+			require.Greater(t, timeToNextTerm(), 2*time.Second)
+
+			time.Sleep(10 * time.Second)
+			require.Less(t, timeToNextTerm(), 100*time.Millisecond, "a long term resets the backoff")
+
+			c.cancel()
 			c.result <- token.ErrStale
-			receive(f, c.terms)
-			return time.Since(start)
-		}
-		require.Less(t, timeToNextTerm(), 100*time.Millisecond)
-		for range 10 {
-			require.Less(t, timeToNextTerm(), 6*time.Second)
-		}
-		require.Greater(t, timeToNextTerm(), 2*time.Second)
+			require.Equal(t, context.Canceled, receive(f, c.done))
+		})
+	}
+}
 
-		time.Sleep(10 * time.Second)
-		require.Less(t, timeToNextTerm(), 100*time.Millisecond, "a long term resets the backoff")
-
-		c.cancel()
-		c.result <- token.ErrStale
-		require.Equal(t, context.Canceled, receive(f, c.done))
-	})
+func TestRun_ReturnsErrorOnceProcessIsStopping(t *testing.T) {
+	for _, failure := range []error{errDatabase, token.ErrStale} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFixture(t, 1)
+			c := f.run(newElection(f.admin), "") // its context does not end with the signal
+			signaled, signal := context.WithCancel(f.ctx)
+			stopped := make(chan error, 1)
+			go func() {
+				stopped <- f.admin.Run(signaled, func(context.Context, *coordinator.Coordinator) error { return <-c.done })
+			}()
+			term := receive(f, c.terms)
+			signal()
+			synctest.Wait()
+			require.NoError(t, term.ctx.Err())
+			c.result <- failure
+			require.ErrorIs(t, receive(f, stopped), failure)
+		})
+	}
 }
 
 func TestRun_Failover(t *testing.T) {

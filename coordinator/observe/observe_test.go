@@ -353,8 +353,30 @@ func TestInstall_ReportsStaleTerms(t *testing.T) {
 		time.Sleep(time.Second)
 
 		require.Contains(t, body(h, "/metrics"), "\npalisade_election_stale_terms_total 2\n")
+		require.Contains(t, body(h, "/metrics"), "\npalisade_election_failed_terms_total 0\n")
 		require.Contains(t, body(h, "/metrics"), "\npalisade_stale_writes_total 1\n")
 		require.Regexp(t, `WARN .*token is stale.* key=shard .*highest accepted is 2`, log.String())
+		require.NotContains(t, log.String(), "secret")
+	})
+}
+
+func TestInstall_ReportsFailedTerms(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, h, log := newObservedMember(t)
+		require.Contains(t, body(h, "/metrics"), "\npalisade_election_failed_terms_total 0\n")
+		for range 30 {
+			results := make(chan error, 1)
+			results <- errors.New("secret is down")
+			close(results)
+			lead := func(context.Context, *coordinator.Lease) error { return <-results }
+			require.NoError(t, election.New(c, "shard/secret").Run(t.Context(), "", lead))
+		}
+		time.Sleep(time.Second)
+
+		require.Contains(t, body(h, "/metrics"), "\npalisade_election_failed_terms_total 30\n")
+		require.Contains(t, body(h, "/metrics"), "\npalisade_election_stale_terms_total 0\n")
+		require.Regexp(t, `ERROR .*the leader has failed.* key=shard .*cause=`, log.String())
+		require.Equal(t, 10, strings.Count(log.String(), "the leader has failed"))
 		require.NotContains(t, log.String(), "secret")
 	})
 }

@@ -829,6 +829,36 @@ tests:
               summary: Nodes of x have reported stale writes for 15 minutes.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadepersistentstalewrites
 
+  - name: PalisadeLeaderFailing
+    interval: 1m
+    input_series:
+      - series: palisade_election_failed_terms_total{job="v", instance="a"} # one outage of a minute
+        values: 0x9 12 22x30
+      - series: palisade_election_failed_terms_total{job="w", instance="b"} # always fails
+        values: 0+16x40
+      - series: palisade_election_failed_terms_total{job="x", instance="c"} # c and d take turns
+        values: 0 1x7 2x7 3x7 4x7
+      - series: palisade_election_failed_terms_total{job="x", instance="d"}
+        values: 0x4 1x7 2x7 3x7
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertname="PalisadeLeaderFailing", alertstate="firing", job="v"}[40m])
+        eval_time: 40m
+        exp_samples: []
+    alert_rule_test:
+      - alertname: PalisadeLeaderFailing
+        eval_time: 15m
+      - alertname: PalisadeLeaderFailing
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: w, severity: critical}
+            exp_annotations:
+              summary: The leaders of an election in w have returned errors for 15 minutes.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeleaderfailing
+          - exp_labels: {job: x, severity: critical}
+            exp_annotations:
+              summary: The leaders of an election in x have returned errors for 15 minutes.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeleaderfailing
+
   - name: PalisadeUnavailable
     interval: 1m
     input_series: # a has one burst during an election

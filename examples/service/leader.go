@@ -45,8 +45,8 @@ func (l *leader) lead(ctx context.Context, lease *coordinator.Lease) error {
 		if errors.Is(err, token.ErrStale) {
 			return err // this token can never write again, so Run campaigns for a new one
 		}
-		// Returning any other error would end the process. During an outage of the database, each
-		// member would then be elected and exit in turn.
+		// Returning any other error would end the term. During an outage of the database, the next
+		// leader would fail too, so this one keeps its term and tries again.
 		if err != nil && ctx.Err() == nil {
 			slog.Error("cannot record the balances", "err", err)
 		}

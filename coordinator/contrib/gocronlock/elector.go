@@ -70,28 +70,34 @@ func NewElector(ctx context.Context, c *coordinator.Coordinator, key string, opt
 	e := &Elector{stop: stop, stopped: running.Err, done: make(chan struct{})}
 	candidate, id := election.New(c, key, opts...), rand.Text()
 
+	lead := func(leading context.Context, lease *coordinator.Lease) error {
+		stale, markStale := context.WithCancelCause(context.Background())
+		defer markStale(nil)
+		e.setTerm(&term{lease, stale, markStale})
+		endWait(errElected)
+		select {
+		case <-leading.Done():
+		case <-stale.Done():
+		}
+		e.setTerm(nil)
+		// The Coordinator's shutdown also cancels leading, but the scheduler may still run
+		// jobs.
+		select {
+		case <-running.Done():
+		case <-lease.Done():
+		case <-stale.Done():
+		}
+		e.tasks.Wait()
+		return context.Cause(stale)
+	}
 	go func() {
 		defer close(e.done)
-		e.err = candidate.Run(running, id, func(leading context.Context, lease *coordinator.Lease) error {
-			stale, markStale := context.WithCancelCause(context.Background())
-			defer markStale(nil)
-			e.setTerm(&term{lease, stale, markStale})
-			endWait(errElected)
-			select {
-			case <-leading.Done():
-			case <-stale.Done():
-			}
-			e.setTerm(nil)
-			// The Coordinator's shutdown also cancels leading, but the scheduler may still run
-			// jobs.
-			select {
-			case <-running.Done():
-			case <-lease.Done():
-			case <-stale.Done():
-			}
-			e.tasks.Wait()
-			return context.Cause(stale)
-		})
+		e.err = candidate.Run(running, id, lead)
+		// Once Coordinator.Run is stopping, the election returns a stale token's error. But the
+		// scheduler may still run jobs, and nothing waits for this goroutine until Shutdown.
+		for errors.Is(e.err, token.ErrStale) {
+			e.err = candidate.Run(running, id, lead)
+		}
 		// gocron takes every error of IsLeader to mean that another process leads.
 		if waiting.Err() != nil && running.Err() == nil && !errors.Is(e.err, coordinator.ErrClosed) {
 			c.Logger().Error("gocronlock: the campaign has ended, so this process will run no jobs", "key", key, "cause", e.err)
@@ -120,6 +126,10 @@ func (e *Elector) setTerm(t *term) {
 	defer e.mu.Unlock()
 	e.term = t
 }
+
+// Format implements [fmt.Formatter]. It prints only the type, whatever the verb, so that
+// e can be printed while it is in use.
+func (e *Elector) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "gocronlock.Elector") }
 
 // IsLeader returns nil if this Elector is the leader, and [ErrNotLeader] otherwise. If the
 // campaign has ended, the error also wraps the reason. gocron calls IsLeader before each run. It

@@ -6,8 +6,7 @@ import (
 	"sync/atomic"
 )
 
-// Elections is what package election tells package metrics about one process. The zero value is
-// ready to use.
+// Elections is what package election reports about one process, mostly to package metrics.
 //
 // Events would not do for a gauge. If a slow observer missed the end of a term, it would report the
 // process as the leader forever.
@@ -15,6 +14,11 @@ type Elections struct {
 	// StaleTerms counts the terms that Run has ended because of a stale token. Package partition
 	// adds its leases, which need the same alerts.
 	StaleTerms atomic.Uint64
+	// FailedTerms counts the terms that Run has ended because of any other error of the leader.
+	FailedTerms atomic.Uint64
+	// FailureLog records those errors. All elections share its limit, because a process may have
+	// thousands, and one outage fails them all.
+	FailureLog *LimitedLog
 
 	candidates sync.Map // set of *Candidate
 }
