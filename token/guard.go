@@ -31,6 +31,10 @@ type fence struct {
 	highest atomic.Uint64
 }
 
+// Format implements [fmt.Formatter]. It prints only the type, whatever the verb, so that
+// g can be printed while it is in use.
+func (g *Guard) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "token.Guard") }
+
 // Accept raises the fence of each exclusive key of lease to the key's token. It blocks while a read
 // or write of one of those resources is running.
 //

@@ -3,6 +3,7 @@ package token
 import (
 	"crypto/sha256"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 )
@@ -42,6 +43,9 @@ type idempotentLease struct {
 func (l idempotentLease) Writes() ([]Write, error) { return l.withKey(l.Lease.Writes) }
 func (l idempotentLease) Reads() ([]Write, error)  { return l.withKey(l.Lease.Reads) }
 
+// LogValue implements [slog.LogValuer]. A JSON handler would not call that of the embedded lease.
+func (l idempotentLease) LogValue() slog.Value { return slog.AnyValue(l.Lease) }
+
 func (l idempotentLease) withKey(list func() ([]Write, error)) ([]Write, error) {
 	if l.key == "" {
 		return nil, fmt.Errorf("%w: empty idempotency key", ErrInvalid)
@@ -79,6 +83,9 @@ type fingerprintedLease struct {
 
 func (l fingerprintedLease) Writes() ([]Write, error) { return l.withFingerprint(l.Lease.Writes) }
 func (l fingerprintedLease) Reads() ([]Write, error)  { return l.withFingerprint(l.Lease.Reads) }
+
+// LogValue is like that of idempotentLease.
+func (l fingerprintedLease) LogValue() slog.Value { return slog.AnyValue(l.Lease) }
 
 func (l fingerprintedLease) withFingerprint(list func() ([]Write, error)) ([]Write, error) {
 	writes, err := list()

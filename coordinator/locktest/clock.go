@@ -1,6 +1,7 @@
 package locktest
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -23,6 +24,10 @@ type Clock struct {
 	t    testing.TB
 	node *testcluster.Node
 }
+
+// Format implements [fmt.Formatter]. It prints only the type, whatever the verb, so that
+// c can be printed while it is in use.
+func (c *Clock) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "locktest.Clock") }
 
 // Elapsed returns the clock's reading, measured from an arbitrary origin.
 func (c *Clock) Elapsed() time.Duration { return time.Duration(c.node.Now()) }

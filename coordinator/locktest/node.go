@@ -48,6 +48,10 @@ type instance struct {
 	*testcluster.Process
 }
 
+// Format implements [fmt.Formatter]. It prints only the ID, whatever the verb, so that
+// n can be printed while it is in use.
+func (n *Node) Format(f fmt.State, _ rune) { _, _ = fmt.Fprintf(f, "node %d", n.id) }
+
 // ID returns the node's number in the Cluster. A member or spare has it as its node ID, in place of
 // a random one, even after Wipe. Its name is "node-" and the number.
 func (n *Node) ID() int { return n.id }

@@ -20,6 +20,7 @@ package observe
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
@@ -137,6 +138,10 @@ func register(m *metrics.Metrics, application prometheus.Registerer) prometheus.
 	own.MustRegister(m, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return own
 }
+
+// Format implements [fmt.Formatter]. It prints only the type, whatever the verb, so that
+// h can be printed while it is in use.
+func (h *Handler) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "observe.Handler") }
 
 // RecordStale counts err in palisade_stale_writes_total if it reports a stale fencing token, and
 // returns it unchanged. See [metrics.Metrics.RecordStale].

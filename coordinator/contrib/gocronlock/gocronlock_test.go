@@ -2,6 +2,7 @@ package gocronlock_test
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"runtime"
 	"runtime/pprof"
@@ -43,6 +44,11 @@ func TestNew_RejectsInvalidArguments(t *testing.T) {
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
 	_, err = gocronlock.NewElector(t.Context(), c, "leader", coordinator.WithShared())
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
+}
+
+func TestFormat_PrintsNoSharedState(t *testing.T) {
+	require.Equal(t, `gocronlock.Locker for ""`, fmt.Sprintf("%#v", new(gocronlock.Locker)))
+	require.Equal(t, "gocronlock.Elector", fmt.Sprintf("%#v", new(gocronlock.Elector)))
 }
 
 func TestLocker_HoldsKeyForPartOfInterval(t *testing.T) {
@@ -246,7 +252,23 @@ func TestElector_CampaignsAgainAfterRevokedTaskReturns(t *testing.T) {
 }
 
 func TestElector_CampaignsAgainAfterStaleWrite(t *testing.T) {
-	e := newElector(t, locktest.New(t, 1).Node(1).Coordinator())
+	t.Run("running", func(t *testing.T) {
+		requireNewTermAfterStaleWrite(t, newElector(t, locktest.New(t, 1).Node(1).Coordinator()))
+	})
+	t.Run("stopping", func(t *testing.T) {
+		signaled, signal := context.WithCancel(t.Context())
+		defer signal()
+		err := locktest.New(t, 1).Node(1).Coordinator().Run(signaled, func(_ context.Context, c *coordinator.Coordinator) error {
+			e := newElector(t, c)
+			signal()
+			requireNewTermAfterStaleWrite(t, e)
+			return e.Shutdown(t.Context())
+		})
+		require.NoError(t, err)
+	})
+}
+
+func requireNewTermAfterStaleWrite(t *testing.T, e *gocronlock.Elector) {
 	first, canceled, finish := startTask(t, e)
 
 	s, err := gocron.NewScheduler(gocron.WithDistributedElector(e))

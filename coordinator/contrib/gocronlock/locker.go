@@ -104,6 +104,12 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 	}, nil
 }
 
+// Format implements [fmt.Formatter]. It prints only the prefix, whatever the verb, so that
+// l can be printed while it is in use.
+func (l *Locker) Format(f fmt.State, _ rune) {
+	_, _ = fmt.Fprintf(f, "gocronlock.Locker for %q", l.prefix)
+}
+
 // Lock locks the named job for one run. gocron calls it at each tick, and skips the tick if it
 // fails. It returns [coordinator.ErrLocked] if the job is running or has already run for this tick.
 //

@@ -44,6 +44,10 @@ func New(c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOpti
 	return &Locker{c: c, key: key, opts: append(slices.Clone(opts), coordinator.WithSingleHolder()), inUse: make(chan struct{}, 1)}
 }
 
+// Format implements [fmt.Formatter]. It prints only the key, whatever the verb, so that
+// l can be printed while it is in use.
+func (l *Locker) Format(f fmt.State, _ rune) { _, _ = fmt.Fprintf(f, "gooselock.Locker for %q", l.key) }
+
 // Lock blocks until it has locked the key or ctx is done. It fails like
 // [coordinator.Coordinator.Acquire], and does not use the database. The lease is renewed until
 // Unlock, even if ctx is done earlier.

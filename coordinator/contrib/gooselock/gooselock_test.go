@@ -3,6 +3,7 @@ package gooselock_test
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"path/filepath"
 	"testing"
 	"testing/synctest"
@@ -142,4 +143,8 @@ func TestNew_CopiesKey(t *testing.T) {
 		require.Equal(t, "migrations", l.Lease().Key())
 		require.NoError(t, l.Unlock(t.Context(), nil))
 	})
+}
+
+func TestFormat_PrintsNoSharedState(t *testing.T) {
+	require.Equal(t, `gooselock.Locker for ""`, fmt.Sprintf("%#v", new(gooselock.Locker)))
 }

@@ -125,6 +125,10 @@ func (l *Lock) acquire(ctx context.Context, leaseDuration time.Duration) (*coord
 	return lease, err
 }
 
+// Format implements [fmt.Formatter]. It prints only the key, whatever the verb, so that
+// l can be printed while it is in use.
+func (l *Lock) Format(f fmt.State, _ rune) { _, _ = fmt.Fprintf(f, "kubelock.Lock for %q", l.key) }
+
 // Run is like [leaderelection.RunOrDie], but frees the key as soon as the work has stopped. It sets
 // config.Lock, and config.LeaseDuration if that is zero. The context of OnStartedLeading is also
 // canceled if the lease is lost. OnStartedLeading must block until its work has stopped: when it

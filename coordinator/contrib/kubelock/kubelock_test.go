@@ -2,6 +2,7 @@ package kubelock_test
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -296,4 +297,8 @@ func TestNew_CopiesStrings(t *testing.T) {
 func TestRelease_NilReceiver(t *testing.T) {
 	var l *kubelock.Lock
 	require.ErrorIs(t, l.Release(t.Context()), coordinator.ErrInvalid)
+}
+
+func TestFormat_PrintsNoSharedState(t *testing.T) {
+	require.Equal(t, `kubelock.Lock for ""`, fmt.Sprintf("%#v", new(kubelock.Lock)))
 }

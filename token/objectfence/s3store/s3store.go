@@ -1,6 +1,6 @@
 // Package s3store implements [objectfence.Store] for Amazon S3 and compatible
-// servers that support conditional writes. Call [objectfence.Check] at startup, so
-// that an unsuitable server stops a rollout.
+// servers that support conditional writes. Fail the readiness probe until
+// [objectfence.Check] passes, so that an unsuitable server stops a rollout.
 //
 // The client needs s3:GetObject, s3:PutObject and s3:ListBucket. Without
 // s3:ListBucket, S3 reports a missing object as AccessDenied, so a new resource can
@@ -95,6 +95,10 @@ func New(client *s3.Client, bucket, prefix string, options ...func(*transfermana
 	})
 	return &Store{client: client, uploader: uploader, bucket: strings.Clone(bucket), prefix: prefix}, nil
 }
+
+// Format implements [fmt.Formatter]. It prints only the location, whatever the verb, so that
+// s can be printed while it is in use.
+func (s *Store) Format(f fmt.State, _ rune) { _, _ = fmt.Fprintf(f, "s3://%s/%s", s.bucket, s.prefix) }
 
 // Get implements [objectfence.Store]. It returns [objectfence.ErrETag] if the
 // response has no strong ETag.

@@ -182,3 +182,7 @@ func TestStore_CopiesStrings(t *testing.T) {
 	assert.Equal(t, "/bucket/prefix/name", sent.URL.Path)
 	assert.Equal(t, "etag", sent.Header.Get("If-Match"))
 }
+
+func TestFormat_PrintsOnlyLocation(t *testing.T) {
+	require.Equal(t, "s3://bucket/a/", fmt.Sprintf("%#v", newStore(t, s3.New(s3.Options{}), "bucket", "a")))
+}
