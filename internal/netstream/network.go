@@ -44,7 +44,7 @@ func (tcpNetwork) LookupHost(ctx context.Context, host string) ([]string, error)
 
 // LimitUnsent makes Send block while the socket has about the given number of bytes that are not
 // yet on their way. By default that can be megabytes, which no later frame can overtake. It does
-// not limit the bytes in flight, and affects only TCP on Linux and macOS.
+// not limit the bytes in flight, and works only for TCP on Linux.
 func (s *Stream) LimitUnsent(bytes int) {
 	socket, ok := s.raw.(syscall.Conn)
 	if !ok {

@@ -34,8 +34,9 @@
 // delay the renewal of the process's leases. A call that has not started in half of its time is
 // refused. See [Hub.awaitProcessor].
 //
-// On a stream, messages of similar size share a queue, and the queues take turns. So large calls
-// cannot stall the small ones. A message is dropped once its caller has given up. See [queue.take].
+// On a stream, messages of similar size share a queue, and each queue gets an equal share of the
+// bytes. So large calls cannot stall the small ones. A message is dropped once its deadline has
+// passed. See [queue].
 //
 // # Memory
 //
@@ -44,7 +45,8 @@
 // of a budget, which keeps room for small ones.
 //
 // The size of an answer is known only once its call has run. If it does not fit then, the outcome
-// is unknown. So answers can use the last eighth, or the requests that wait for one key would cost
-// all other keys their answers. A stream that has a backlog of large answers cannot use it, or one
-// slow caller would do the same.
+// is unknown. Small requests can fill the whole budget, so answers also have a reserve, which no
+// request can use. A stream that has a backlog of large answers gets only half of the reserve, and
+// none of the budget's last eighth. Otherwise one slow caller would cost all others their answers,
+// and leave no room for their requests.
 package callstream

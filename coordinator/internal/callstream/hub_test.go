@@ -69,6 +69,7 @@ func runPairWith(t *testing.T, credentials func(*testing.T) transport.TLS, test 
 		test(p)
 		time.Sleep(time.Hour) // for the handlers
 		require.Zero(t, p.owner.accepted.used.Load(), "the budget has leaked")
+		require.Zero(t, p.owner.reserve.used.Load(), "the reserve has leaked")
 	})
 }
 

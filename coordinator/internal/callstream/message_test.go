@@ -38,7 +38,7 @@ func TestReply_FitsIntoFrame(t *testing.T) {
 		{matches: matches, text: "too long", want: StatusUnknown},
 		{matches: make([]string, maxMatches+1), want: StatusUnknown},
 	} {
-		a := &reply{budget: new(budget)}
+		a := &reply{hub: new(Hub)}
 		a.Answer = Answer{ID: math.MaxUint64, Status: StatusUnchanged, Text: test.text, Matches: test.matches}
 		a.fit(nil)
 		var frame bytes.Buffer

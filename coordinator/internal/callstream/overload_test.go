@@ -44,6 +44,67 @@ func TestCall_SmallerOvertakesLarge(t *testing.T) {
 	}
 }
 
+// The medium messages need a sixth of the link, and the large ones would take all of it.
+func TestCall_SizesShareLinkByBytes(t *testing.T) {
+	const (
+		largeWorkers   = 3
+		calls          = 200
+		bytesPerSecond = 100_000_000 / 8
+	)
+	runPair(t, func(p *pair) {
+		p.requireServed()
+		p.network.Limit(ownerAddress, callerAddress, bytesPerSecond)
+		var stopped atomic.Bool
+		var largeCalls, mediumCalls atomic.Int64
+		var workers, callers sync.WaitGroup
+		call := func(method string, succeeded *atomic.Int64) {
+			ctx, cancel := context.WithTimeout(p.Context(), time.Second)
+			defer cancel()
+			if p.call(ctx, Request{Method: method}).Status == StatusOK {
+				succeeded.Add(1)
+			}
+		}
+		for range largeWorkers {
+			workers.Go(func() {
+				for !stopped.Load() {
+					call("large", &largeCalls)
+				}
+			})
+		}
+		for range calls {
+			callers.Go(func() { call("medium", &mediumCalls) })
+			time.Sleep(time.Second / 100)
+		}
+		callers.Wait()
+		stopped.Store(true)
+		workers.Wait()
+		require.EqualValues(p, calls, mediumCalls.Load())
+		require.GreaterOrEqual(p, largeCalls.Load(), int64(18), "the large messages have not got the rest of the link")
+	})
+}
+
+// If the medium messages had saved up their share, the large one would wait for all of them.
+func TestQueue_IdleClassSavesNoShare(t *testing.T) {
+	var q queue
+	add := func(result []byte, n int) {
+		for range n {
+			q.add(&reply{Answer: Answer{Result: result}})
+		}
+	}
+	add(large, 10)
+	for q.len() > 0 {
+		q.take(nil)
+	}
+
+	add(medium, 500)
+	add(large, 1)
+	bytesBefore := 0
+	for batch := q.take(nil); batch[0].size() != largeBytes; batch = q.take(nil) {
+		bytesBefore += len(batch) * len(medium)
+	}
+	require.LessOrEqual(t, bytesBefore, largeBytes+2*batchBytes)
+}
+
 // The link carries 50 messages a second, and gets 60.
 func TestCall_FullLinkCarriesUsefulMessages(t *testing.T) {
 	const (
@@ -218,10 +279,28 @@ func TestServe_MemoryOfRequestsIsBounded(t *testing.T) {
 	})
 }
 
+// The calls fill the budget, and then each needs more memory for its answer.
+func TestServe_AnswersHaveReserve(t *testing.T) {
+	const calls = 10 * maxBacklog
+	runPair(t, func(p *pair) {
+		p.requireServed()
+		p.network.BlackHole(ownerAddress, callerAddress)
+		wait := p.start(p.Context(), calls, Request{Key: "1s", Method: "medium"})
+		filler := BudgetBytes - p.owner.accepted.used.Load()
+		p.owner.accepted.used.Add(filler)
+		defer p.owner.accepted.used.Add(-filler)
+		time.Sleep(2 * time.Second)
+		p.network.HealAll()
+		require.Equal(p, map[Status]int{StatusOK: calls}, wait())
+	})
+}
+
 func TestServe_MemoryOfAnswersIsBounded(t *testing.T) {
 	runPair(t, func(p *pair) {
 		p.requireServed()
 		defer p.fillBudget(0)()
+		p.owner.reserve.used.Add(backlogReserveBytes)
+		defer p.owner.reserve.used.Add(-backlogReserveBytes)
 		p.network.BlackHole(ownerAddress, callerAddress)
 		p.start(p.Context(), 1, Request{Method: "large"}) // its answer blocks the writer
 		var waits []func() map[Status]int

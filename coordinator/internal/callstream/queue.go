@@ -19,7 +19,7 @@ const (
 	maxLateTime = 250 * time.Millisecond
 )
 
-// classBytes has the size of the longest message of each class. The classes take turns on a stream,
+// classBytes has the size of the longest message of each class. The classes share a stream equally,
 // so that no message waits behind many that are far larger. A message of the last class exceeds
 // batchBytes, so it has a frame to itself, and no frame exceeds maxFrameBytes.
 var classBytes = [...]int{smallBytes, 32 << 10, 256 << 10, math.MaxInt}
@@ -56,13 +56,22 @@ func (e *expiry) isExpired(now time.Time) bool { return !e.deadline.IsZero() && 
 
 // A queue holds the messages that wait for one stream. The zero value is ready to use. It is not
 // safe for concurrent use.
+//
+// The classes share the link by bytes, through start-time fair queuing. Each class counts the bytes
+// that it has sent, and the waiting class with the lowest count sends the next frame. If each sent
+// one frame in turn, a few large messages would take 97% of the link.
 type queue struct {
 	classes [len(classBytes)]list.List // of outgoing, oldest first
+	sent    [len(classBytes)]int64     // the count of each class
+	// floor is the count at which the last frame began. A class that was idle resumes there.
+	// Otherwise it would shut out the others until it had caught up with them.
+	floor int64
 }
 
 // add queues m, and returns its place for remove.
 func (q *queue) add(m outgoing) *list.Element {
 	class, _ := slices.BinarySearch(classBytes[:], m.size())
+	q.sent[class] = max(q.sent[class], q.floor)
 	return q.classes[class].PushBack(m)
 }
 
@@ -85,19 +94,33 @@ func (q *queue) len() (messages int) {
 // largeLen returns the number of messages that are longer than smallBytes.
 func (q *queue) largeLen() int { return q.len() - q.classes[0].Len() }
 
-// take appends the messages of a class's next frame to batch. It discards those that have expired.
+// nextClass returns the class that sends the next frame. It reports false if the queue is empty.
+func (q *queue) nextClass() (next int, ok bool) {
+	for class := range q.classes {
+		isWaiting := q.classes[class].Len() > 0
+		if isWaiting && (!ok || q.sent[class] < q.sent[next]) {
+			next = class
+			ok = true
+		}
+	}
+	return next, ok
+}
+
+// take appends the messages of the next frame to batch. It discards those that have expired.
 //
 // Suppose that more messages are queued than the link can carry, and that they are sent in order.
 // The wait grows until each leaves just before its caller gives up, so the link is full, and no
 // call succeeds. So while the oldest message is late, the newest goes first, and the oldest
 // expires.
-func (q *queue) take(class int, batch []outgoing) []outgoing {
-	messages := &q.classes[class]
-	if messages.Len() == 0 {
+func (q *queue) take(batch []outgoing) []outgoing {
+	class, ok := q.nextClass()
+	if !ok {
 		return batch
 	}
+	messages := &q.classes[class]
 	now := time.Now()
-	for size := 0; size < batchBytes && messages.Len() > 0; {
+	size := 0
+	for size < batchBytes && messages.Len() > 0 {
 		place := messages.Front()
 		oldest := place.Value.(outgoing)
 		if oldest.isLate(now) && !oldest.isExpired(now) {
@@ -111,6 +134,8 @@ func (q *queue) take(class int, batch []outgoing) []outgoing {
 		batch = append(batch, m)
 		size += m.size() + envelopeBytes
 	}
+	q.floor = q.sent[class]
+	q.sent[class] += int64(size)
 	return batch
 }
 

@@ -10,8 +10,9 @@ import (
 type reply struct {
 	Answer
 	expiry
-	budget   *budget // nil if the reply has no reservation
-	reserved int     // the cost that was passed to budget.take
+	hub      *Hub // nil if the reply holds no memory
+	reserved int  // what it has taken from Hub.accepted
+	borrowed int  // what it has taken from Hub.reserve
 }
 
 // fit reserves memory for a large answer that goes to c, which is nil for a local call. A small
@@ -28,14 +29,19 @@ func (a *reply) fit(c *conn) {
 		return
 	}
 	limit := int64(BudgetBytes)
+	reserveLimit := int64(reserveBytes)
 	if c != nil && c.isBehind() {
 		limit = largeBudgetBytes
+		reserveLimit = backlogReserveBytes
 	}
-	if !a.budget.take(missing, limit) {
+	switch {
+	case a.hub.accepted.take(missing, limit):
+		a.reserved = size
+	case a.hub.reserve.take(missing, reserveLimit):
+		a.borrowed = missing
+	default:
 		a.lose("the owner has no memory left for its answer")
-		return
 	}
-	a.reserved = size
 }
 
 func (a *reply) lose(reason string) {
@@ -48,7 +54,8 @@ func (a *reply) encode(frame *bytes.Buffer) {
 }
 
 func (a *reply) discard() {
-	if a.budget != nil {
-		a.budget.release(a.reserved)
+	if a.hub != nil {
+		a.hub.accepted.release(a.reserved)
+		a.hub.reserve.release(a.borrowed)
 	}
 }

@@ -9,9 +9,10 @@ import (
 const (
 	// slotsPerProcessor is the number of start slots; see awaitProcessor.
 	slotsPerProcessor = 16
-	// slotTime is for how long a slot starts calls in one round of Go's scheduler. It is far below
-	// the time after which Go preempts a handler.
-	slotTime = time.Millisecond
+	// slotTime is for how long a slot starts calls in one round of Go's scheduler. With much less,
+	// a process that has other work would start too few calls that compute. With twice as
+	// much, a round takes so long that the owner reads a flood's calls too late to refuse them.
+	slotTime = 8 * time.Millisecond
 )
 
 // A slot allows one call after another to start, until its time has passed.
@@ -52,7 +53,7 @@ func (h *Hub) start(s *service, request *Request, respond func(*reply)) error {
 		return ErrFull
 	}
 	go func() {
-		a := &reply{budget: &h.accepted, reserved: cost}
+		a := &reply{hub: h, reserved: cost}
 		a.Answer = Answer{Status: StatusUnknown, Text: "the handler has called runtime.Goexit"}
 		defer func() {
 			a.ID = r.ID
@@ -80,9 +81,10 @@ func (h *Hub) start(s *service, request *Request, respond func(*reply)) error {
 //     Then it gives the slot a new slotTime.
 //  3. It returns the slot, and runs.
 //
-// So in each round of the scheduler, a slot starts one handler that computes, or many that return
-// or block at once. A limit on the running handlers would refuse those that only wait. And if every
-// call yielded, a process that is busy with other work could start only a few calls a second.
+// So in each round of the scheduler, a slot starts as many handlers as compute for slotTime, or
+// many that return or block at once. A limit on the running handlers would refuse those that only
+// wait. And if every call yielded, a process that is busy with other work could start only a few
+// calls a second.
 func (h *Hub) awaitProcessor(r Accepted) bool {
 	if h.acceptedCalls() <= int64(cap(h.slots)) {
 		return true
