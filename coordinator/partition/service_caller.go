@@ -28,7 +28,7 @@ const (
 var ErrNotRun = errors.New("partition: the call did not run")
 
 // A Method runs one call in the owner of key's partition, at most once, and blocks until it has the
-// result or ctx is done. It is safe for concurrent use.
+// result, ctx is done or its deadline has passed. It is safe for concurrent use.
 //
 // While the partition has no owner, moves or loads, the call waits, so give ctx a deadline. After a
 // crash, that takes up to one TTL. Calls that have waited go on in any order.
@@ -120,6 +120,16 @@ func (s *Service[S]) route(ctx context.Context, request callstream.Request) ([]b
 	}
 	if err := s.router.checkCall(ctx); err != nil {
 		return nil, notRun(err)
+	}
+	// A request and its answer are dropped at the deadline. If ctx did not end then, like some that
+	// programs implement themselves, the call would wait for ever.
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, deadline)
+		defer cancel()
+		if err := ctx.Err(); err != nil {
+			return nil, notRun(err)
+		}
 	}
 	if err := s.hub.Begin(&request); err != nil {
 		return nil, notRun(fmt.Errorf("%w: %v", coordinator.ErrLimitExceeded, err))

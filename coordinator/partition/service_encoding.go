@@ -24,7 +24,7 @@ var jsonOptions = json.JoinOptions(
 	json.FormatNilMapAsNull(true),
 	json.WithMarshalers(json.JoinMarshalers(
 		json.MarshalToFunc(refuseOpaqueMessage),
-		json.MarshalToFunc(writeExactDigits),
+		json.MarshalToFunc(writeExponent),
 	)),
 )
 
@@ -100,14 +100,15 @@ func hasLongNumber(data []byte) bool {
 	return false
 }
 
-// refuseRounding fails if an integer is decoded into an interface, which makes it a float64, and
-// that would change its value. target is a pointer.
+// refuseRounding fails if an integer is decoded into a nil interface, which makes it a float64, and
+// that would change its value. If the interface has a value, package json decodes into the type of
+// that. target is a pointer.
 func refuseRounding(decoder *jsontext.Decoder, target any) error {
 	if decoder.PeekKind() != jsontext.KindNumber {
 		return useDefault
 	}
 	value := reflect.ValueOf(target).Elem()
-	if value.Kind() != reflect.Interface || value.NumMethod() > 0 {
+	if value.Kind() != reflect.Interface || value.NumMethod() > 0 || !value.IsNil() {
 		return useDefault
 	}
 	raw, err := decoder.ReadValue()
@@ -127,15 +128,18 @@ func refuseRounding(decoder *jsontext.Decoder, target any) error {
 	return nil
 }
 
-// writeExactDigits writes a large float64 in an interface with all its digits. Package json would
-// write only those that identify it, and then zeros, which refuseRounding takes for another
-// integer.
-func writeExactDigits(encoder *jsontext.Encoder, value *any) error {
+// writeExponent writes a large float64 in an interface with an exponent, if its digits are
+// ambiguous. Package json would write only the digits that identify the number, and then zeros.
+// refuseRounding would take those for an integer that it must refuse. The exact digits would pass,
+// but an int64 would then get another number than the one that the caller sees in its logs. With an
+// exponent, a float arrives whole, and an integer type refuses it.
+func writeExponent(encoder *jsontext.Encoder, value *any) error {
 	const firstWithExponent = 1e21 // in the output of package json
 	number, _ := (*value).(float64)
 	magnitude := math.Abs(number)
-	if magnitude > maxExactInteger && magnitude < firstWithExponent {
-		return encoder.WriteValue(jsontext.Value(exactDigits(number)))
+	isLarge := magnitude > maxExactInteger && magnitude < firstWithExponent
+	if isLarge && strconv.FormatFloat(number, 'f', -1, 64) != exactDigits(number) {
+		return encoder.WriteValue(strconv.AppendFloat(nil, number, 'e', -1, 64))
 	}
 	return useDefault
 }

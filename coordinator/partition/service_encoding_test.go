@@ -2,6 +2,8 @@ package partition
 
 import (
 	"database/sql/driver"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"fmt"
 	"math"
 	"strings"
@@ -67,6 +69,38 @@ func TestEncoding_RefusesRoundedIntegers(t *testing.T) {
 	typed, err := transfer[struct{ ID int64 }](map[string]any{"ID": microsecond})
 	require.NoError(t, err)
 	require.Equal(t, microsecond, typed.ID)
+}
+
+func TestEncoding_LargeFloatArrivesAsNoOtherInteger(t *testing.T) {
+	type record struct{ ID int64 }
+	// The shortest digits of each of these, followed by zeros, are not its exact value.
+	for _, value := range []float64{1_800_000_000_001_000_000, -1_800_000_000_001_000_000, 1 << 62} {
+		_, err := transfer[record](map[string]any{"ID": value})
+		require.Error(t, err, "%v", value)
+		requireWhole(t, map[string]any{"ID": value})
+	}
+	for _, value := range []int64{1 << 53, 1<<53 + 2, -1e18} {
+		arrived, err := transfer[record](map[string]any{"ID": float64(value)})
+		require.NoError(t, err)
+		require.Equal(t, value, arrived.ID)
+	}
+}
+
+// An amount decodes itself through an interface that holds a pointer.
+type amount int
+
+func (a *amount) UnmarshalJSONFrom(decoder *jsontext.Decoder) error {
+	var target any = (*int)(a)
+	return json.UnmarshalDecode(decoder, &target)
+}
+
+func TestEncoding_DecodesIntoPointerInInterface(t *testing.T) {
+	type payment struct {
+		Card  string
+		Cents amount
+	}
+	requireWhole(t, payment{Card: "4111111111111111", Cents: 500})
+	requireWhole(t, payment{Cents: 1<<53 + 1})
 }
 
 // These types have the form that protoc-gen-go gives a message.
