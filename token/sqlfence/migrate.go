@@ -18,8 +18,10 @@ const SchemaVersion = 1
 // unqualified, so PostgreSQL resolves them through search_path. The MySQL driver
 // needs multiStatements=true to run the script in one call.
 //
-// The script adds no column to a table that exists. [Migrate] does, and the changelog has the
+// The script adds no column to a table that exists. [Migrate] does, and [Upgrading] has the
 // statements for other tools.
+//
+// [Upgrading]: https://github.com/palisade-go/palisade/blob/main/docs/reference/upgrading.md#from-010
 func Schema(d Dialect) string {
 	db := d.database(0)
 	if db == nil {
