@@ -211,6 +211,54 @@ func (d *Dashboard) serveKey(w http.ResponseWriter, r *http.Request, query url.V
 		return
 	}
 	v, err := d.inspect(r.Context(), key, intParam(query, "page"), query.Has("linearizable"))
+	if err != nil {
+		v = keyDetails{keyRow: newKeyRow(key), Unread: true, Problem: "cannot read the key: " + describeReadError(err)}
+	}
+	v.Health = d.health()
+	serveRead(w, v, err, asJSON)
+}
+
+func (d *Dashboard) serveSearch(w http.ResponseWriter, r *http.Request, query url.Values, asJSON bool) {
+	prefix, err := parseBytes(query, "prefix", "prefix_hex")
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	result, err := d.search(r.Context(), prefix, query.Get("q"))
+	if result.Matches > 0 {
+		err = nil // result.Incomplete describes it
+	}
+	result.Health = d.health()
+	serveRead(w, result, err, asJSON)
+}
+
+func (d *Dashboard) serveSet(w http.ResponseWriter, r *http.Request, name string, asJSON bool) {
+	v, err := d.describeSet(r.Context(), name)
+	if err != nil {
+		err = fmt.Errorf("cannot read the set: %w", err)
+		v = setDetails{Name: name, Problem: err.Error()}
+	}
+	v.Health = d.health()
+	serveRead(w, v, err, asJSON)
+}
+
+// A readPage is the data of a page that shows the result of one read.
+type readPage interface {
+	templateName() string
+	// found reports whether the subject of the page exists.
+	found() bool
+}
+
+func (keyDetails) templateName() string   { return "key" }
+func (searchResult) templateName() string { return "find" }
+func (setDetails) templateName() string   { return "partitions" }
+
+func (k keyDetails) found() bool { return k.InUse }
+func (searchResult) found() bool { return true } // no match is a result too
+func (s setDetails) found() bool { return s.Count > 0 }
+
+// serveRead sends a page as HTML or JSON. err is the error of its read.
+func serveRead(w http.ResponseWriter, page readPage, err error, asJSON bool) {
 	status := http.StatusOK
 	switch {
 	case errors.Is(err, coordinator.ErrInvalid):
@@ -221,67 +269,14 @@ func (d *Dashboard) serveKey(w http.ResponseWriter, r *http.Request, query url.V
 		return
 	case err != nil: // the page still shows the health lines, and keeps updating
 		status = http.StatusServiceUnavailable
-		v = keyDetails{keyRow: newKeyRow(key), Unread: true, Problem: "cannot read the key: " + describeReadError(err)}
-	case !v.InUse:
+	case !page.found():
 		status = http.StatusNotFound
 	}
 	if asJSON {
-		writeJSON(w, status, v)
+		writeJSON(w, status, page)
 		return
 	}
-	v.Health = d.health()
-	render(w, status, "key", v)
-}
-
-func (d *Dashboard) serveSearch(w http.ResponseWriter, r *http.Request, query url.Values, asJSON bool) {
-	prefix, err := parseBytes(query, "prefix", "prefix_hex")
-	if err != nil {
-		http.Error(w, err.Error(), http.StatusBadRequest)
-		return
-	}
-	result, err := d.search(r.Context(), prefix, query.Get("q"))
-	status := http.StatusOK
-	switch {
-	case result.Matches > 0: // result.Incomplete describes any error
-	case errors.Is(err, coordinator.ErrInvalid):
-		http.Error(w, err.Error(), http.StatusBadRequest)
-		return
-	case err != nil && asJSON:
-		serveUnavailable(w, err)
-		return
-	case err != nil: // as in serveKey
-		status = http.StatusServiceUnavailable
-	}
-	if asJSON {
-		writeJSON(w, status, result)
-		return
-	}
-	result.Health = d.health()
-	render(w, status, "find", result)
-}
-
-func (d *Dashboard) serveSet(w http.ResponseWriter, r *http.Request, name string, asJSON bool) {
-	v, err := d.describeSet(r.Context(), name)
-	status := http.StatusOK
-	switch {
-	case errors.Is(err, coordinator.ErrInvalid):
-		http.Error(w, err.Error(), http.StatusBadRequest)
-		return
-	case err != nil && asJSON:
-		serveUnavailable(w, fmt.Errorf("cannot read the set: %w", err))
-		return
-	case err != nil: // as in serveKey
-		status = http.StatusServiceUnavailable
-		v = setDetails{Name: name, Problem: "cannot read the set: " + err.Error()}
-	case v.Count == 0:
-		status = http.StatusNotFound
-	}
-	if asJSON {
-		writeJSON(w, status, v)
-		return
-	}
-	v.Health = d.health()
-	render(w, status, "partitions", v)
+	render(w, status, page.templateName(), page)
 }
 
 func serveUnavailable(w http.ResponseWriter, err error) {
