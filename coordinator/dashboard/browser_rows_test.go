@@ -68,10 +68,10 @@ func TestBrowser_DrawsPartsOfKeyInOrder(t *testing.T) {
 	testutil.Integration(t)
 	// Each key maps to its characters from left to right.
 	drawn := map[string]string{
-		"a/\u05d0\u05d1/12":            "a/\u05d1\u05d0/12",
-		"a/12/\u05d0\u05d1":            "a/12/\u05d1\u05d0",
-		"\u05d0 \u05d1:\u05d2-7":       "\u05d1 \u05d0:\u05d2-7",
-		"\u062f\u0631\u0661_\u0662<b>": "\u0631\u062f\u0661_\u0662<b>",
+		"a/\u05d0\u05d1/12":             "a/\u05d1\u05d0/12",
+		"a/12/\u05d0\u05d1":             "a/12/\u05d1\u05d0",
+		"\u05d0 \u05d1-\u05d3:\u05d2-7": "\u05d3-\u05d1 \u05d0:\u05d2-7",
+		"\u062f\u0631\u0661_\u0662<b>":  "\u0631\u062f\u0661_\u0662<b>",
 	}
 	s := newSite(t, 1, Options{}, realTime)
 	address, _ := serveWithScript(t, s.dashboard, "", visibleCharsScript+`

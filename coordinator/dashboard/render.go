@@ -156,20 +156,6 @@ func markCode(s string) template.HTML {
 
 var backquoted = regexp.MustCompile("`([^`]+)`")
 
-// inOrder escapes s, and puts each phrase of right-to-left letters in a bdi element. style.css
-// draws everything else from left to right. A browser would otherwise draw the keys "a/W/12" and
-// "a/12/W" alike, where W is a Hebrew word.
-func inOrder(s string) template.HTML {
-	return template.HTML(rightToLeftPhrase.ReplaceAllString(template.HTMLEscapeString(s), "<bdi>$0</bdi>"))
-}
-
-// rightToLeftLetter matches a letter of a right-to-left script in modern use, or the Arabic
-// tatweel. [^\PL\P{X}] is a letter of script X, which leaves out the script's digits.
-const rightToLeftLetter = `(?:[^\PL\P{Arabic}]|[^\PL\P{Hebrew}]|[^\PL\P{Syriac}]|[^\PL\P{Thaana}]|[^\PL\P{Nko}]|[^\PL\P{Adlam}]|\x{640})`
-
-// rightToLeftPhrase matches such letters with their marks, and the spaces between them.
-var rightToLeftPhrase = regexp.MustCompile(rightToLeftLetter + `(?:\pM| *` + rightToLeftLetter + `)*`)
-
 // formatCount formats a count with commas between thousands.
 func formatCount(n int) string {
 	if n < 1000 {
