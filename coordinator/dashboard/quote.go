@@ -4,6 +4,7 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+	"unicode/utf8"
 
 	"golang.org/x/text/unicode/norm"
 )
@@ -27,24 +28,36 @@ func unquoteIfQuoted(s string) string {
 }
 
 // escape returns the inside of a Go string literal for s. Besides what strconv.Quote escapes, it
-// escapes what would let two keys look alike: invisible characters, and each character with its
-// marks that is not in Unicode's composed form, such as e followed by U+0301.
+// escapes what would let two keys look alike: invisible characters, and what is not in Unicode's
+// composed form. A letter with separate marks, such as ê followed by U+0323, keeps the letter. All
+// of its marks are escaped, or a browser would draw some on the last digit of an escape.
 func escape(s string) string {
-	if norm.NFC.IsNormalString(s) && !strings.ContainsFunc(s, isInvisible) {
+	if isUnambiguous(s) {
 		return trimQuotes(strconv.Quote(s))
 	}
 	var b strings.Builder
 	for s != "" {
 		size := norm.NFC.NextBoundaryInString(s, true)
-		character := s[:size]
+		character := s[:size] // with its marks
 		s = s[size:]
-		quote := strconv.Quote
-		if !norm.NFC.IsNormalString(character) || strings.ContainsFunc(character, isInvisible) {
-			quote = strconv.QuoteToASCII
+
+		_, letterSize := utf8.DecodeRuneInString(character)
+		kept := 0
+		switch {
+		case isUnambiguous(character):
+			kept = size
+		case isUnambiguous(character[:letterSize]):
+			kept = letterSize
 		}
-		b.WriteString(trimQuotes(quote(character)))
+		b.WriteString(trimQuotes(strconv.Quote(character[:kept])))
+		b.WriteString(trimQuotes(strconv.QuoteToASCII(character[kept:])))
 	}
 	return b.String()
+}
+
+// isUnambiguous reports whether s is in composed form, and has no invisible character.
+func isUnambiguous(s string) bool {
+	return norm.NFC.IsNormalString(s) && !strings.ContainsFunc(s, isInvisible)
 }
 
 func trimQuotes(literal string) string { return literal[1 : len(literal)-1] }
