@@ -22,7 +22,8 @@
 // diagnosis of palisadectl status, from its own view of the cluster. Pages update every
 // two seconds. When the data was requested over five seconds ago, its time and age replace those
 // lines. That warning, and a banner for every state but healthy, stay in view when the page is
-// scrolled. For up to ten seconds, a process that is not ready yet says only that it is starting.
+// scrolled. Before Open or Connect, and for up to ten seconds after it, a process that is not ready
+// yet says only that it is starting. The heading names the process that has answered.
 //
 // The pages and their JSON show keys and request IDs, so nobody gets them until
 // [Options.Authorize] is set.

@@ -747,9 +747,7 @@ func TestDashboard_BeforeOpenAndAfterClose(t *testing.T) {
 		for path, want := range map[string]int{"": 200, "key?key=k": 503, "find?prefix=k": 200, "json": 200, "json/find": 200} {
 			status, _, body := get(before, path)
 			require.Equal(t, want, status, path)
-			if !strings.Contains(path, "find") {
-				require.Contains(t, strings.ToLower(body), "not open yet")
-			}
+			require.Contains(t, body, "not open yet", path)
 		}
 		s := newSite(t, 1, Options{})
 		set, err := s.coordinator(1).AcquireAll(testContext(t), []string{"k"})

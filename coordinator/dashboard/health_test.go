@@ -114,6 +114,46 @@ func TestHealth_ShowsEachSource(t *testing.T) {
 	}
 }
 
+// A member can find that it reaches no leader seconds before it misses a frozen peer's reports.
+func TestHealth_DegradedClusterPromisesNothingInOutage(t *testing.T) {
+	h := healthyMember()
+	h.cluster.Members[2] = admin.Member{ID: 3, State: admin.MemberDown, Problem: "c is unreachable"}
+	h.cluster.Groups[0].Running = 2
+	h.cluster.Spares = []admin.Member{{ID: 4}}
+	var v overview
+	v.setHealth(h)
+	require.Regexp(t, `(?s)class="good-news">.*every group has a quorum.*a spare will take over`, renderPage(t, "health", v))
+
+	h.availableErr = coordinator.ErrUnavailable
+	v.setHealth(h)
+	lines := renderPage(t, "health", v)
+	require.Contains(t, lines, "c is unreachable")
+	require.NotRegexp(t, "has a quorum|will take over", lines)
+}
+
+// allPages has a path for each kind of page.
+var allPages = []string{"", "key?key=k", "find?q=k", "partitions?name=orders"}
+
+func TestHealth_StartingBeforeOpen(t *testing.T) {
+	for _, path := range allPages {
+		_, _, page := get(New(localOnly), path)
+		assert.Contains(t, bannerPattern.FindString(page), "This process is starting.", path)
+		assert.Contains(t, page, "not open yet", path)
+		assert.NotRegexp(t, `class="problem"|No keys|The key is free|No process runs`, page, path)
+	}
+}
+
+func TestHealth_HeadingNamesProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, Options{})
+		s.awaitState(1, "The cluster is healthy")
+		for _, path := range allPages {
+			_, _, page := get(s.dashboard, path)
+			assert.Regexp(t, `node-1</small></h1>`, page, path)
+		}
+	})
+}
+
 func TestHealth_Banner(t *testing.T) {
 	for _, tt := range []struct {
 		cluster        admin.Health // empty if the process does not know it
@@ -145,7 +185,6 @@ func TestHealth_Banner(t *testing.T) {
 	}
 }
 
-// bannerPattern matches the class and the text of the banner that summarizes the health lines.
 func TestHealth_BannerSaysWhyProcessCannotTakeLocks(t *testing.T) {
 	for err, want := range map[error]string{
 		coordinator.ErrUnavailable:      "the cluster is down",
@@ -160,6 +199,7 @@ func TestHealth_BannerSaysWhyProcessCannotTakeLocks(t *testing.T) {
 	}
 }
 
+// bannerPattern matches the class and the text of the banner that summarizes the health lines.
 var bannerPattern = regexp.MustCompile(`<p class="(\w+)"><strong>([^<]+)`)
 
 func TestHealth_SpareHasNoProblem(t *testing.T) {

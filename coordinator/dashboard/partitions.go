@@ -19,6 +19,8 @@ const (
 	setTimeout = 5 * time.Second
 	// maxSets is the number of sets that are cached, and that can be read at once.
 	maxSets = 8
+	// maxSetLinks is the number of sets to which a page links.
+	maxSetLinks = 50
 )
 
 var errNoAnswer = errors.New("that needs a quorum in every group, and the cluster did not answer in time")
@@ -46,6 +48,9 @@ type ownerRow struct {
 	Partitions []int  `json:"partitions"`
 	Note       string `json:"note,omitempty"`
 }
+
+// Ranges returns the partitions in the form "0-3 7", like those without an owner.
+func (o ownerRow) Ranges() string { return partition.UnownedGroup{Partitions: o.Partitions}.Ranges() }
 
 // unownedRow mirrors partition.UnownedGroup.
 type unownedRow struct {
@@ -182,19 +187,31 @@ func (c *setCache) of(name string) (*cachedSet, error) {
 	return set, nil
 }
 
-// Sets returns the names of the sets of partitions to which the keys belong, in order.
-func (rows keyRows) Sets() (names []string) {
-	for _, k := range rows {
-		names = append(names, k.Sets()...)
-	}
-	slices.Sort(names)
-	return slices.Compact(names)
+// setLinks names the sets of partitions to which some keys belong.
+type setLinks struct {
+	Names []string // sorted; at most maxSetLinks
+	More  bool     // Names omits some sets
 }
 
-// Sets returns the name of the key's set of partitions, if it has one.
-func (k keyRow) Sets() []string {
-	if name, ok := partition.NameOf(k.Exact); ok {
-		return []string{name}
+// add adds the set of a key, if it has one.
+func (l *setLinks) add(key string) {
+	name, ok := partition.NameOf(key)
+	if !ok {
+		return
 	}
-	return nil
+	i, isListed := slices.BinarySearch(l.Names, name)
+	if isListed {
+		return
+	}
+	if len(l.Names) == maxSetLinks {
+		l.More = true
+		return
+	}
+	l.Names = slices.Insert(l.Names, i, name)
+}
+
+// Sets names the key's set of partitions, if it has one.
+func (k keyDetails) Sets() (links setLinks) {
+	links.add(k.Exact)
+	return links
 }

@@ -52,7 +52,7 @@ func TestPartitions_TellsProcessesApart(t *testing.T) {
 		time.Sleep(time.Minute)
 
 		_, _, page := get(s.dashboard, "partitions?name=orders")
-		require.Contains(t, textOf(page), "client worker/host (1) 22 22 client worker/host (2) 21 21 client worker/host (3) 21 21")
+		require.Regexp(t, `worker/host \(1\) 22 22 [-\d ]+ client worker/host \(2\) 21 21 [-\d ]+ client worker/host \(3\) 21 21`, textOf(page))
 		require.NotContains(t, page, "secret")
 		_, _, body := get(s.dashboard, "json/partitions?name=orders")
 		require.Contains(t, body, `"process": "client worker/host (3)"`)
@@ -61,8 +61,50 @@ func TestPartitions_TellsProcessesApart(t *testing.T) {
 		d := New(Options{Authorize: LocalOnly, ShowMetadata: true})
 		d.Attach(s.coordinator(1))
 		_, _, page = get(d, "partitions?name=orders")
-		require.Contains(t, textOf(page), "(1) 22 22 secret-0")
+		require.Regexp(t, `\(1\) 22 22 [-\d ]+ secret-0`, textOf(page))
 	})
+}
+
+func TestPartitions_ListsThoseOfEachProcess(t *testing.T) {
+	set := setDetails{Count: 12, Processes: []ownerRow{{Process: "a", Owned: 4, Share: 6, Partitions: []int{0, 1, 2, 11}}}}
+	require.Contains(t, textOf(renderPage(t, "partitions", set)), "a 4 6 0-2 11")
+}
+
+// The keys of the first set fill the table of each page.
+func TestPartitions_LinksToSetsOfUnlistedKeys(t *testing.T) {
+	var keys []string
+	for i := range max(rowsPerPage, maxHits) {
+		keys = append(keys, fmt.Sprint("a/partition/", i))
+	}
+	for i := range maxSetLinks {
+		keys = append(keys, fmt.Sprintf("b%02d/roster", i))
+	}
+	pagesOf := func(keys []string) []string {
+		list := func(yield func(coordinator.KeyInfo, error) bool) {
+			for _, key := range keys {
+				if !yield(coordinator.KeyInfo{Key: key, Holder: &coordinator.Holder{}}, nil) {
+					return
+				}
+			}
+		}
+		d := New(Options{})
+		v := d.view(t.Context(), noon, listOptions{})
+		v.setKeys(d.scanKeys(list), nil, listOptions{sort: "key"})
+		var result searchResult
+		s := searcher{result: &result, list: func(_, _ string) keySeq { return list }}
+		require.NoError(t, s.run())
+		return []string{renderPage(t, "main", v), renderPage(t, "find", result)}
+	}
+
+	const link, notice = `href="partitions?name=`, "There are more sets"
+	for _, page := range pagesOf(keys[:len(keys)-1]) {
+		require.Equal(t, maxSetLinks, strings.Count(page, link))
+		require.NotContains(t, page, notice)
+	}
+	for _, page := range pagesOf(keys) {
+		require.Equal(t, maxSetLinks, strings.Count(page, link))
+		require.Contains(t, page, notice)
+	}
 }
 
 func TestPartitions_ShowsWhatIsUneven(t *testing.T) {

@@ -101,6 +101,7 @@ type scanResult struct {
 	duration time.Duration
 	leases   map[string][]*listedKey // up to maxListed per sort order
 	queues   []*listedKey            // longest first, including keys with no holder
+	sets     setLinks                // of all keys, including those that are not listed
 	held     int                     // number of keys with a lease or delay
 	queued   int                     // number of keys with waiters
 	err      error                   // non-nil if the scan ended early
@@ -121,6 +122,7 @@ func (d *Dashboard) scanKeys(keys keySeq) *scanResult {
 			f.err = err
 			break
 		}
+		f.sets.add(k.Key)
 		r := rankOf(&k)
 		var listed *listedKey // built only if a heap keeps it, and shared by the heaps
 		offer := func(h *boundedHeap) {

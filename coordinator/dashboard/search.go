@@ -42,6 +42,8 @@ type searchResult struct {
 	Unconfirmed  int           `json:"unconfirmed"`   // matches whose holders may have lost them
 	Unlisted     int           `json:"unlisted"`      // leases that Holders omits; see KeyInfo.Unlisted
 
+	Sets setLinks `json:"-"` // of every match
+
 	// Incomplete says why some keys were not searched, and is empty if all were.
 	Incomplete string `json:"incomplete,omitempty"`
 
@@ -63,6 +65,7 @@ func (d *Dashboard) search(ctx context.Context, prefix, text string) (searchResu
 	result := searchResult{Prefix: prefix, Text: strings.TrimSpace(text), Keys: keyRows{}, Holders: []holderCount{}}
 	a := d.attached.Load()
 	if a == nil {
+		result.Incomplete = errNotOpen.Error()
 		return result, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
@@ -162,6 +165,7 @@ func (s *searcher) add(k coordinator.KeyInfo) {
 	r := s.result
 	r.Matches++
 	r.More = r.Matches > maxHits
+	r.Sets.add(k.Key)
 	position := len(r.Keys)
 	if s.query.equals(k.Key) || s.query.equals(strings.TrimPrefix(k.Key, r.Prefix)) {
 		position = s.equalKeys

@@ -29,6 +29,7 @@ type overview struct {
 	Scan   scanInfo    `json:"scan"`
 	Leases leaseList   `json:"leases"`
 	Queues keyRows     `json:"queues"` // longest first
+	Sets   setLinks    `json:"-"`
 
 	Hot []hotKey `json:"hot_keys"`
 
@@ -61,12 +62,15 @@ type nodeView struct {
 	DiskFree uint64  `json:"disk_free_bytes,omitempty"`
 	// Problems has the errors of Coordinator.Available, Status.Member and Coordinator.Live.
 	Problems []string `json:"problems"`
-	// Starting is set for a few seconds after Open or Connect, until the process is ready. Problems
-	// then says what it waits for.
+	// Starting is set before Open or Connect, and for a few seconds after it, until the process is
+	// ready. Problems then says what it waits for.
 	Starting bool `json:"starting,omitempty"`
 
 	availableErr error // of Coordinator.Available
 }
+
+// unopenedNode describes the process of a dashboard that has no Coordinator yet.
+func unopenedNode() nodeView { return nodeView{Problems: []string{notOpen}, Starting: true} }
 
 // diagnosisView mirrors admin.Diagnosis.
 type diagnosisView struct {
@@ -363,7 +367,7 @@ type listOptions struct {
 // view builds the main page's data.
 func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) overview {
 	v := overview{
-		At: now.UTC(), Node: nodeView{Problems: []string{}}, Peers: []peerView{}, Groups: []groupView{}, Queues: []keyRow{},
+		At: now.UTC(), Peers: []peerView{}, Groups: []groupView{}, Queues: []keyRow{},
 		Leases: leaseList{Sort: c.sort, Page: 1, Pages: 1, Rows: []keyRow{}},
 	}
 	a := d.attached.Load()
@@ -388,7 +392,7 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	v.AcquireResults, v.Dropped = maps.Clone(m.results), m.dropped
 	d.mu.Unlock()
 	if a == nil {
-		v.Node.Problems = append(v.Node.Problems, notOpen)
+		v.Node = unopenedNode()
 		return v
 	}
 	if len(a.node.Status().Groups) > 0 { // otherwise a scan would wait until the process has reached the cluster
@@ -412,7 +416,7 @@ func (d *Dashboard) health() overview {
 	if a := d.attached.Load(); a != nil {
 		v.setHealth(readHealth(a))
 	} else {
-		v.Node.Problems = []string{notOpen}
+		v.Node = unopenedNode()
 	}
 	return v
 }
@@ -439,6 +443,7 @@ func (v *overview) setKeys(scan *scanResult, leaderless map[int]bool, c listOpti
 	if scan.err != nil {
 		v.Scan.Problem = scan.err.Error()
 	}
+	v.Sets = scan.sets
 	all := scan.leases[c.sort]
 	v.Leases.Listed, v.Leases.Pages = len(all), max(1, (len(all)+rowsPerPage-1)/rowsPerPage)
 	v.Leases.More = scan.held > len(all)
