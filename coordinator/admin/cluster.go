@@ -192,13 +192,22 @@ func (l Lag) String() string {
 	return fmt.Sprintf("%s is %s, %d entries behind", l.Label, state, l.Entries)
 }
 
+// The values of [PendingStep.Action].
+const (
+	ActionReplaceMember  = "replace member"  // give a member a new store; see RepairReplace
+	ActionRemoveMember   = "remove member"   // remove a member, or exchange it for a spare
+	ActionAddReplica     = "add replica"     // make a member a voter of a group
+	ActionRemoveReplica  = "remove replica"  // remove a member's replica from a group
+	ActionFinishRecovery = "finish recovery" // wait until the leases of an earlier cluster have expired
+	ActionFinishStarting = "finish starting" // the same wait in generation 0
+)
+
 // PendingStep is an unfinished part of a membership change or a recovery.
 type PendingStep struct {
 	Node  coordinator.NodeID // 0 for a recovery
 	Label string             // of Node, or empty for a recovery; see Cluster.Label
 	Group int                // 0 unless the step concerns one replica
-	// Action is "replace member", "remove member", "add replica", "remove replica" or
-	// "finish recovery". In generation 0, the last is called "finish starting".
+	// Action says what the step does, such as [ActionRemoveMember].
 	Action string
 	// Blocked says what the step is waiting for. It is empty if the step is progressing.
 	Blocked string

@@ -128,7 +128,7 @@ func (c Cluster) repairAdvice() string {
 	}
 
 	isRemoved := slices.ContainsFunc(c.Pending, func(p PendingStep) bool {
-		return p.Node == down[0].ID && p.Action == "remove member"
+		return p.Node == down[0].ID && p.Action == ActionRemoveMember
 	})
 	needsCommand := c.AutoRepair.Disabled && !isRemoved
 	command := fmt.Sprintf("run `palisadectl member remove %s`, because automatic repair is off", c.Label(down[0].ID))

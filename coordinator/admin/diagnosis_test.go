@@ -35,7 +35,7 @@ func TestDiagnose_SaysWhoReplacesMember(t *testing.T) {
 	stalled := Member{ID: 3, State: MemberActive, Problem: "c is stalled"}
 	spare := []Member{{ID: 4}}
 	off := AutoRepair{Disabled: true}
-	removal := []PendingStep{{Node: 3, Action: "remove member"}}
+	removal := []PendingStep{{Node: 3, Action: ActionRemoveMember}}
 	for _, tt := range []struct {
 		cluster Cluster
 		want    string

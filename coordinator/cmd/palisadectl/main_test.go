@@ -371,7 +371,7 @@ func TestExecute_Errors(t *testing.T) {
 func TestFollow_WaitsOnlyForOwnChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pending := func(steps ...admin.PendingStep) admin.Cluster {
-			unrelated := admin.PendingStep{Node: 9, Action: "remove member", Blocked: "node 9 is down"}
+			unrelated := admin.PendingStep{Node: 9, Action: admin.ActionRemoveMember, Blocked: "node 9 is down"}
 			return admin.Cluster{Pending: append(steps, unrelated)}
 		}
 		blocked := admin.PendingStep{Node: 4, Blocked: "node 4 is down"}

@@ -75,7 +75,7 @@ func TestStatus_ShowsExchange(t *testing.T) {
 	var out strings.Builder
 	statusTable(table{&out}, admin.Cluster{
 		Members: []admin.Member{{ID: 7, Name: "a", Exchange: "b replaces a, because it is unreachable"}},
-		Pending: []admin.PendingStep{{Node: 7, Action: "remove member"}},
+		Pending: []admin.PendingStep{{Node: 7, Action: admin.ActionRemoveMember}},
 	})
 	require.Contains(t, out.String(), "Exchange:\tb replaces a, because it is unreachable\n")
 	require.Contains(t, out.String(), "remove member\ta\t")

@@ -96,6 +96,16 @@ func FormatGroups(groups []int, total int) string {
 	return "groups " + strings.Join(names, ", ")
 }
 
+// The values of Pending.Action. Package admin documents them.
+const (
+	PendingReplaceMember  = "replace member"
+	PendingRemoveMember   = "remove member"
+	PendingAddReplica     = "add replica"
+	PendingRemoveReplica  = "remove replica"
+	PendingFinishRecovery = "finish recovery"
+	PendingFinishStarting = "finish starting"
+)
+
 // Pending is an unfinished step of a change.
 type Pending struct {
 	Node    NodeID               `cbor:"1,keyasint,omitzero"` // 0 for the recovery wait
@@ -298,9 +308,9 @@ func (c *Catalog) policyWarnings(reports Reports) (warnings []Warning) {
 func (c *Catalog) pending(reports Reports, waited time.Duration) (steps []Pending) {
 	if c.Wait > 0 {
 		left := max(0, c.Wait-waited).Round(time.Second)
-		action := "finish recovery"
+		action := PendingFinishRecovery
 		if c.Generation == 0 {
-			action = "finish starting"
+			action = PendingFinishStarting
 		}
 		steps = append(steps, Pending{Action: action, Blocked: fmt.Sprintf("leases of an earlier cluster may still be valid, so locks are granted in %v", left)})
 	}
@@ -309,22 +319,22 @@ func (c *Catalog) pending(reports Reports, waited time.Duration) (steps []Pendin
 		problems[m.ID] = c.problem(m, reports)
 		switch {
 		case m.isOutgoing():
-			steps = append(steps, Pending{Node: m.ID, Action: "remove member"})
+			steps = append(steps, Pending{Node: m.ID, Action: PendingRemoveMember})
 		case c.seemsLost(m, m.Store, reports) && (!c.AutoRepair.Disabled || m.Unwanted):
-			steps = append(steps, Pending{Node: m.ID, Action: "replace member", Blocked: c.replaceBlocker(m, reports)})
+			steps = append(steps, Pending{Node: m.ID, Action: PendingReplaceMember, Blocked: c.replaceBlocker(m, reports)})
 		case m.Unwanted && len(c.spares(reports)) == 0:
-			steps = append(steps, Pending{Node: m.ID, Action: "remove member", Blocked: "there is no spare: start another process"})
+			steps = append(steps, Pending{Node: m.ID, Action: PendingRemoveMember, Blocked: "there is no spare: start another process"})
 		case m.Unwanted:
-			steps = append(steps, Pending{Node: m.ID, Action: "remove member", Blocked: c.quorumProblem(m.ID, reports)})
+			steps = append(steps, Pending{Node: m.ID, Action: PendingRemoveMember, Blocked: c.quorumProblem(m.ID, reports)})
 		}
 	}
 	for i, g := range c.Groups {
 		wanted := g.wanted()
 		for _, r := range g.Replicas {
 			if !slices.Contains(wanted, r) || !c.usable(r) {
-				steps = append(steps, Pending{r.ID.Node(), groupID(i), "remove replica", c.blocker(groupID(i), reports, problems)})
+				steps = append(steps, Pending{r.ID.Node(), groupID(i), PendingRemoveReplica, c.blocker(groupID(i), reports, problems)})
 			} else if !r.Voter {
-				steps = append(steps, Pending{r.ID.Node(), groupID(i), "add replica", c.blocker(groupID(i), reports, problems)})
+				steps = append(steps, Pending{r.ID.Node(), groupID(i), PendingAddReplica, c.blocker(groupID(i), reports, problems)})
 			}
 		}
 	}
