@@ -25,7 +25,8 @@ const (
 // Diagnosis is the result of [Cluster.Diagnose]. The wording of its texts may change.
 type Diagnosis struct {
 	Health Health
-	// Problem is the most serious problem that was found. It is empty if the cluster is healthy.
+	// Problem is the most serious problem that was found. If the cluster is degraded, it includes
+	// that of each member. It is empty if the cluster is healthy.
 	Problem string
 	// Effect says what follows from Problem, and NextStep what to do. They are empty if Problem
 	// says that itself.
@@ -88,12 +89,17 @@ func (w Warning) diagnosis(health Health) Diagnosis {
 	return Diagnosis{Health: health, Problem: w.Problem, Effect: w.Effect, NextStep: w.NextStep}
 }
 
-// replicaProblem returns the first problem of a member or a group, or "".
+// replicaProblem returns the problems of all members, or else the first problem of a group, or "".
 func (c Cluster) replicaProblem() string {
+	var problems []string
 	for _, m := range c.Members {
-		if m.Problem != "" {
-			return m.Problem
+		// Members whose logs conflict have the same problem.
+		if m.Problem != "" && !slices.Contains(problems, m.Problem) {
+			problems = append(problems, m.Problem)
 		}
+	}
+	if len(problems) > 0 {
+		return strings.Join(problems, "; ")
 	}
 	for _, g := range c.Groups {
 		if g.Running < len(g.Voters) {
@@ -108,7 +114,7 @@ func (c Cluster) replicaProblem() string {
 
 // repairAdvice says how a degraded cluster becomes healthy, and whether that needs an operator.
 func (c Cluster) repairAdvice() string {
-	const repair = "if this lasts, repair or restart the affected member"
+	const repair = "if this lasts, repair or restart each affected member"
 	var down []Member // and not being exchanged yet
 	var exchanges []string
 	for _, m := range c.Members {
@@ -144,7 +150,7 @@ func (c Cluster) repairAdvice() string {
 	default:
 		replacement = "start another process to replace it"
 	}
-	return repair + "; if that member stays down, " + replacement
+	return repair + "; if it stays down, " + replacement
 }
 
 // describeTolerance says what the next failure would cost. Every group must have a quorum.

@@ -29,6 +29,18 @@ func TestDiagnose_SaysWhetherAnotherMemberMayFail(t *testing.T) {
 	}
 }
 
+func TestDiagnose_NamesEveryMemberWithProblem(t *testing.T) {
+	c := Cluster{Members: []Member{
+		{ID: 1, State: MemberJoining, Problem: "d is unreachable"},
+		{ID: 2, State: MemberActive},
+		{ID: 3, State: MemberLeaving, Problem: "c is unreachable", Exchange: "d replaces c"},
+	}}
+	require.Equal(t, "d is unreachable; c is unreachable", c.Diagnose().Problem)
+
+	c.Members = []Member{{Problem: "the logs of a,b conflict"}, {Problem: "the logs of a,b conflict"}}
+	require.Equal(t, "the logs of a,b conflict", c.Diagnose().Problem)
+}
+
 func TestDiagnose_SaysWhoReplacesMember(t *testing.T) {
 	down := Member{ID: 3, Name: "c", State: MemberDown, Problem: "c is unreachable"}
 	outgoing := Member{ID: 2, State: MemberLeaving, Problem: "b is unreachable", Exchange: "d replaces b"}
@@ -48,7 +60,7 @@ func TestDiagnose_SaysWhoReplacesMember(t *testing.T) {
 		{Cluster{Members: []Member{down}, Spares: spare, AutoRepair: off}, "stays down, run `palisadectl member remove c`"},
 		{Cluster{Members: []Member{down}, AutoRepair: off}, "start another process, and run `palisadectl member remove c`"},
 		{Cluster{Members: []Member{down}, AutoRepair: off, Pending: removal}, "stays down, start another process to replace it"},
-		{Cluster{Members: []Member{stalled}, Spares: spare}, "restart the affected member; see"},
+		{Cluster{Members: []Member{stalled}, Spares: spare}, "restart each affected member; see"},
 	} {
 		require.Contains(t, tt.cluster.Diagnose().NextStep, tt.want)
 	}
