@@ -115,6 +115,13 @@ func (r Round) Silent() []string {
 	return sortedSet(append(unanswered, listed.Unresolved...))
 }
 
+// The parts of describeSilent's result that Status.omitHealthyAddresses looks for, also in the
+// warnings of other releases.
+const (
+	noAnswerFrom = "no answer from "
+	lastKnownAs  = " (last known as "
+)
+
 // describeSilent describes a result of Silent that is not empty. It gives addresses, which an Order
 // needs, and adds the name of any missing member that had the address. A new process may have taken
 // it since.
@@ -129,14 +136,14 @@ func (r Round) describeSilent(silent []string) string {
 		case slices.Contains(unresolved, address):
 			address += " (a process cannot resolve this seed: check Seeds and DNS)"
 		case known:
-			address += " (last known as " + m.Label() + ")"
+			address += lastKnownAs + m.Label() + ")"
 		}
 		names = append(names, address)
 	}
 	if len(silent) > maxNamed {
 		names = append(names, fmt.Sprintf("and %d more", len(silent)-maxNamed))
 	}
-	return "no answer from " + strings.Join(names, ", ")
+	return noAnswerFrom + strings.Join(names, ", ")
 }
 
 // listingAdvice ends the errors for seeds that may omit a process.

@@ -141,7 +141,7 @@ func (c *Catalog) Status(reports Reports, waited time.Duration) Status {
 		c.secondClusterWarnings(reports),
 		c.settingWarnings(reports),
 		c.zoneWarnings(),
-		c.recoveryWarnings(reports),
+		s.omitHealthyAddresses(c.recoveryWarnings(reports)),
 		c.diskWarnings(reports),
 		c.starvationWarnings(reports),
 		c.sizeWarnings(reports),
@@ -153,6 +153,33 @@ func (c *Catalog) Status(reports Reports, waited time.Duration) Status {
 		s.Pending = c.Plan(reports, Times{Waited: waited}).pending(reports, waited) // moves that are about to start
 	}
 	return s
+}
+
+// omitHealthyAddresses returns warnings without the silent addresses at which s lists a healthy
+// member or spare. It drops a warning that has no other address. Otherwise:
+//
+//  1. A RecoveryCheck finds an address silent, and its warning stands until the next round.
+//  2. The process returns at that address, and the status lists it as healthy.
+//  3. For up to CheckInterval, the same status tells the operator to turn its machine off.
+//
+// A report carries a warning only as text, so this takes the result of Round.describeSilent apart.
+func (s Status) omitHealthyAddresses(warnings []Warning) (kept []Warning) {
+	processes := slices.Concat(s.Members, s.Spares)
+	isHealthy := func(entry string) bool {
+		address, _, _ := strings.Cut(entry, lastKnownAs)
+		return slices.ContainsFunc(processes, func(m MemberStatus) bool { return m.Address == address && m.Problem == "" })
+	}
+	for _, w := range warnings {
+		if list, ok := strings.CutPrefix(w.Problem, noAnswerFrom); ok {
+			silent := slices.DeleteFunc(strings.Split(list, ", "), isHealthy)
+			if len(silent) == 0 {
+				continue
+			}
+			w.Problem = noAnswerFrom + strings.Join(silent, ", ")
+		}
+		kept = append(kept, w)
+	}
+	return kept
 }
 
 func memberStatus(m Member, state State, r Report) MemberStatus {
