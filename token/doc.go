@@ -52,7 +52,8 @@
 //  7. Guards look up the idempotency key before they check the token. If the
 //     operation was already applied, they report success, even for a stale token.
 //     [ErrStale] would wrongly imply that it was not applied. If the key belongs to
-//     another operation, they return [ErrIdempotencyKeyReused], also for a stale token.
+//     another operation, and they can tell, they return [ErrIdempotencyKeyReused], also for a
+//     stale token.
 //  8. A replayed operation raises the fence like any other write.
 //  9. A holder that reads before it writes must raise the fence before reading.
 //     Otherwise the previous holder can still write after the read.

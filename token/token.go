@@ -57,7 +57,7 @@ var (
 	ErrUnknownOutcome = errors.New("token: outcome unknown")
 	// ErrIdempotencyKeyReused reports that an idempotency key already belongs to another operation:
 	// one with other exclusive lock keys, or with another [Fingerprint]. The write was not applied,
-	// and a retry fails in the same way.
+	// and a retry fails in the same way. Package objectfence cannot detect either case.
 	ErrIdempotencyKeyReused = errors.New("token: idempotency key reused")
 	// ErrExhausted reports that a counter would overflow.
 	ErrExhausted = errors.New("token: exhausted")

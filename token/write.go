@@ -17,8 +17,8 @@ const (
 // IdempotencyKey identifies one operation on a resource across retries and lock
 // holders. Derive it from the work, as in "invoices-2026-11", so that the next
 // holder uses the same key. If two different operations share a key, the guard
-// does not apply the second. It returns [ErrIdempotencyKeyReused] if their exclusive
-// lock keys or their fingerprints differ, and otherwise takes the second for a retry.
+// does not apply the second. Package sqlfence returns [ErrIdempotencyKeyReused] if their exclusive
+// lock keys or their fingerprints differ. In all other cases, the second is taken for a retry.
 type IdempotencyKey string
 
 // Fingerprint is the SHA-256 hash of the request that a write carries out. It lets a guard tell a

@@ -34,11 +34,9 @@ func replaceReport(ctx context.Context, bucket string, lease token.Lease) error 
 	if err != nil {
 		return err
 	}
-	checking, cancel := context.WithTimeout(ctx, time.Minute)
+	// The SDK has no time limit of its own.
+	ctx, cancel := context.WithTimeout(ctx, time.Hour)
 	defer cancel()
-	if err := objectfence.Check(checking, store); err != nil {
-		return err
-	}
 	guard, err := objectfence.New(objectfence.Config{Store: store})
 	if err != nil {
 		return err
