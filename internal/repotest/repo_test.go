@@ -123,6 +123,29 @@ func TestDocs_MatchSource(t *testing.T) {
 	}
 }
 
+// The root module has no database driver, so it cannot run the examples of sqlfence.
+func TestExamples_OfSQLFenceRunInDrivertest(t *testing.T) {
+	bodies := func(file, namePattern string) []string {
+		source, err := fs.ReadFile(repo, file)
+		require.NoError(t, err)
+		return submatches(`(?s)\nfunc `+namePattern+`\([^)]*\) \{\n(.*?\n)\}\n`, string(source))
+	}
+	const drivertest = "token/sqlfence/drivertest/example_test.go"
+	running := bodies(drivertest, `Test\w+`)
+	for _, body := range bodies(drivertest, `Example\w*`) {
+		if strings.Contains(body, "// Output:") { // go test runs no other example
+			running = append(running, body)
+		}
+	}
+
+	published := bodies("token/sqlfence/example_test.go", `Example\w*`)
+	require.NotEmpty(t, published)
+	for _, example := range published {
+		runs := slices.ContainsFunc(running, func(body string) bool { return strings.Contains(body, example) })
+		assert.True(t, runs, "%s does not run this code:\n%s", drivertest, example)
+	}
+}
+
 func TestWorkflow_RunsEveryStep(t *testing.T) {
 	steps := func(file, pattern string) []string {
 		text, err := fs.ReadFile(repo, file)
