@@ -24,19 +24,19 @@ func inOrder(s string) template.HTML {
 }
 
 const (
-	// rightToLeftLetter matches a letter of a right-to-left script in modern use, the Arabic tatweel,
-	// or the Hebrew maqaf, geresh or gershayim. [^\PL\P{X}] is a letter of script X, which leaves out
-	// the script's digits.
+	// rightToLeftLetter matches a letter of a right-to-left script in modern use, the Arabic
+	// tatweel, or the Hebrew maqaf, geresh or gershayim. [^\PL\P{X}] is a letter of script X, which
+	// leaves out the script's digits.
 	rightToLeftLetter = `(?:[^\PL\P{Arabic}]|[^\PL\P{Hebrew}]|[^\PL\P{Syriac}]|[^\PL\P{Thaana}]|[^\PL\P{Nko}]|[^\PL\P{Adlam}]|` +
 		`[\x{640}\x{5be}\x{5f3}\x{5f4}])`
 
-	// runeEscape matches what quoteIfNeeded writes for a mark, or for an invisible character such as
-	// the non-joiner within a Persian word.
+	// runeEscape matches what quoteIfNeeded writes for a mark, or for an invisible character such
+	// as the non-joiner within a Persian word.
 	runeEscape = `\\u[0-9a-f]{4}`
 
-	// joiner matches what can stand between two letters of one phrase: a space, a dash, an underscore,
-	// a period, an Arabic comma, an apostrophe, a quotation mark or an escape. Anything else, such as a
-	// slash, a colon or a digit, separates two parts of a key.
+	// joiner matches what can stand between two letters of one phrase: a space, a dash, an
+	// underscore, a period, an Arabic comma, an apostrophe, a quotation mark or an escape. Anything
+	// else, such as a slash, a colon or a digit, separates two parts of a key.
 	joiner = `(?:[ \p{Pd}\p{Pc}.\x{60c}'’"”]|\\"|` + runeEscape + `)`
 )
 

@@ -12,8 +12,8 @@ import (
 
 // This example creates a CA, and certificates for the members, a client and an administrator.
 func Example() {
-	// In a real program, keep the directory: you need its ca.key to issue further certificates. Give
-	// each process only its own three files, and never ca.key.
+	// In a real program, keep the directory: you need its ca.key to issue further certificates.
+	// Give each process only its own three files, and never ca.key.
 	dir, err := os.MkdirTemp("", "certs")
 	if err != nil {
 		log.Fatal(err)
