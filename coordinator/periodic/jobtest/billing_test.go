@@ -185,7 +185,7 @@ func TestBilling_ConcurrentWriters(t *testing.T) {
 	})
 }
 
-// A berlinLedger has the guide's job in a year that has ended. Each of its first months has one row.
+// A berlinLedger has the guide's job in a year that has ended. Its first months have one row each.
 type berlinLedger struct {
 	ledger
 	berlin *time.Location
