@@ -26,6 +26,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
+	"github.com/palisade-go/palisade/token/objectfence"
 	"github.com/palisade-go/palisade/token/sqlfence"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -565,6 +566,21 @@ func ExampleWithPermits() {
 	// 2 more are held: true
 }
 
+// Each tenant runs at most two jobs, and all tenants together at most five.
+func ExampleWithPermits_nested() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+	tenant := "acme"
+	runJob := func(context.Context, *coordinator.Lease) error { return nil }
+
+	err := c.Do(ctx, "jobs/"+tenant, func(ctx context.Context, _ *coordinator.Lease) error {
+		return c.Do(ctx, "all-jobs", runJob, coordinator.WithPermits(1, 5))
+	}, coordinator.WithPermits(1, 2))
+	fmt.Println(err)
+	// Output: <nil>
+}
+
 // Every replica schedules the same hourly job. Choose a minimum hold that is longer than
 // the window for a late tick plus the skew between the schedulers, and well below the interval.
 func ExampleWithMinHold() {
@@ -868,4 +884,30 @@ func ExampleCoordinator_Inspect_verifyToken() {
 		}
 		return nil
 	}
+}
+
+var objectGuard *objectfence.Guard
+
+// This example writes a file to an object store exactly once, however often it is repeated.
+func ExampleCoordinator_Do_objectStore() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+	if err := publish(ctx, c, objectGuard, "2027-01-09", "export.csv"); err != nil {
+		log.Print(err)
+	}
+}
+
+func publish(ctx context.Context, c *coordinator.Coordinator, guard *objectfence.Guard, day, path string) error {
+	return c.Do(ctx, "export", func(ctx context.Context, lease *coordinator.Lease) error {
+		ctx, cancel := context.WithTimeout(ctx, 10*time.Minute) // longer than an upload
+		defer cancel()
+		file, err := os.Open(path)
+		if err != nil {
+			return err
+		}
+		defer file.Close()
+		_, err = guard.Put(ctx, token.WithIdempotencyKey(lease, token.IdempotencyKey(day)), file)
+		return err
+	})
 }

@@ -2,6 +2,7 @@ package election_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os"
@@ -48,6 +49,29 @@ func ExampleElection_Run() {
 	// Output:
 	// leading with a token: true
 	// context canceled
+}
+
+// Run campaigns again after an error, unless its context is canceled first.
+func ExampleElection_Run_stopOnError() {
+	c, cleanup := open()
+	defer cleanup()
+	e := election.New(c, "scheduler")
+	errBadConfig := errors.New("bad configuration")
+	schedule := func(context.Context, *coordinator.Lease) error { return errBadConfig }
+
+	run := func(ctx context.Context, hostname string) error {
+		ctx, stop := context.WithCancel(ctx)
+		defer stop()
+		return e.Run(ctx, hostname, func(ctx context.Context, lease *coordinator.Lease) error {
+			err := schedule(ctx, lease)
+			if errors.Is(err, errBadConfig) {
+				stop()
+			}
+			return err
+		})
+	}
+	fmt.Println(run(context.Background(), "host-1"))
+	// Output: bad configuration
 }
 
 // This example uses Campaign and Resign, and observes their effects.

@@ -16,6 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/observe"
+	"github.com/palisade-go/palisade/token/objectfence"
 )
 
 func ExampleInstall() {
@@ -97,4 +98,36 @@ func ExampleOptions_ready() {
 	if err != nil {
 		log.Fatal(err)
 	}
+}
+
+var store objectfence.Store
+
+// The process keeps running while its object store is down, but is not ready until the store has
+// passed its check.
+func ExampleOptions_objectStore() {
+	ctx := context.Background()
+	var cfg member.Config
+
+	var isChecked atomic.Bool
+	go func() {
+		for ctx.Err() == nil {
+			checking, cancel := context.WithTimeout(ctx, time.Minute)
+			err := objectfence.Check(checking, store)
+			cancel()
+			if err == nil {
+				isChecked.Store(true)
+				return
+			}
+			log.Print(err)
+			time.Sleep(time.Second)
+		}
+	}()
+	options := observe.Options{Ready: func(context.Context) error {
+		if !isChecked.Load() {
+			return errors.New("waiting for the object store; see the log")
+		}
+		return nil
+	}}
+	handler := observe.Install(&cfg.Observers, options)
+	log.Print(http.ListenAndServe(":8080", handler))
 }

@@ -7,6 +7,7 @@ import (
 	"log"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/objectfence"
@@ -26,8 +27,10 @@ func Example() {
 	}
 
 	report := func(lease heldLease, day token.IdempotencyKey, line string) {
+		ctx, cancel := context.WithTimeout(lease.Context(), time.Minute)
+		defer cancel()
 		once := token.WithIdempotencyKey(lease, day)
-		receipt, err := guard.Do(lease.Context(), once, func(_ context.Context, old []byte) (objectfence.Update, error) {
+		receipt, err := guard.Do(ctx, once, func(_ context.Context, old []byte) (objectfence.Update, error) {
 			body := append(old, line...)
 			return objectfence.Update{Body: body, Value: fmt.Appendf(nil, "%d bytes", len(body))}, nil
 		})
