@@ -201,7 +201,7 @@ func checkPreconditions(ctx context.Context, store Store) error {
 		return err
 	}
 	if !bytes.Equal(created.Body, body) {
-		// The AWS SDK frames an upload in order to append a checksum. Some servers store the frames.
+		// The AWS SDK frames an upload to append a checksum. Some servers store the frames.
 		return fmt.Errorf("%w: wrote %q, but read back %.128q; if an S3 server has added lines, "+
 			"set AWS_REQUEST_CHECKSUM_CALCULATION=when_required", ErrCorrupt, body, created.Body)
 	}
