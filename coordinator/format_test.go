@@ -10,12 +10,17 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/dashboard"
 	"github.com/palisade-go/palisade/coordinator/election"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/coordinator/observe"
+	"github.com/palisade-go/palisade/coordinator/partition"
+	"github.com/palisade-go/palisade/coordinator/periodic"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/httpfence"
 	"github.com/palisade-go/palisade/token/objectfence"
+	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
 // Any other output would mean that package fmt has read fields without their locks.
@@ -41,6 +46,15 @@ func TestFormat_PrintsNoSharedState(t *testing.T) {
 			{cluster.Node(1).Clock(), "locktest.Clock"},
 			{new(metrics.Metrics), "metrics.Metrics"},
 			{new(observe.Handler), "observe.Handler"},
+			{new(partition.Set), "partition.Set"},
+			{new(partition.Router[int]), "partition.Router"},
+			{new(partition.Service[int]), "partition.Service"},
+			{new(periodic.Runner[int]), "periodic.Runner"},
+			{new(dashboard.Dashboard), "dashboard.Dashboard"},
+			{new(sqlfence.Guard[int]), "sqlfence.Guard"},
+			{new(httpfence.Guard), "httpfence.Guard"},
+			{new(httpfence.MemoryStore), "httpfence.MemoryStore"},
+			{new(httpfence.DiskStore), "httpfence.DiskStore"},
 			{new(token.Guard), "token.Guard"},
 			{new(objectfence.Guard), "objectfence.Guard"},
 			{(*coordinator.Coordinator)(nil), "<nil>"},

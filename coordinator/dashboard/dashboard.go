@@ -128,6 +128,10 @@ func New(o Options) *Dashboard {
 	return &Dashboard{options: o, limiter: newLimiter(), recent: newRecent()}
 }
 
+// Format implements [fmt.Formatter]. It prints only the type, whatever the verb, so that
+// d can be printed while it is in use.
+func (d *Dashboard) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "dashboard.Dashboard") }
+
 // Attach implements coordinator.StatusObserver. Open and Connect call it.
 func (d *Dashboard) Attach(c *coordinator.Coordinator) {
 	d.attached.Store(&attachment{c, time.Now()})

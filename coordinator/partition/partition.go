@@ -77,6 +77,10 @@ func New(c *coordinator.Coordinator, name string, count int, opts ...coordinator
 	return &Set{c: c, name: strings.Clone(name), count: count, opts: slices.Clone(opts)}
 }
 
+// Format implements [fmt.Formatter]. It prints only the type, whatever the verb, so that
+// s can be printed while it is in use.
+func (s *Set) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "partition.Set") }
+
 // Of returns the partition of key, or 0 if the count is not positive. It does no I/O.
 //
 // The partition is the first 8 bytes of the key's SHA-256 hash, as an unsigned big-endian integer,

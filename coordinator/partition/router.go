@@ -23,9 +23,8 @@ var errNestedCall = fmt.Errorf("partition: %w: a routed call cannot make another
 // A Router runs each call in the process that owns its key's partition, on that partition's state
 // of type S. Calls for one key take turns, and need no request to the cluster.
 //
-// You carry the calls between the processes, by the rules in docs/reference/router.md. A
-// [Service] does that for you, so use a Router only if the owners are clients, or if you need
-// another transport.
+// You carry the calls between the processes, by the [rules for a transport]. A [Service] does that
+// for you, so use a Router only if the owners are clients, or if you need another transport.
 //
 // Calls for different keys overlap even within a partition, so what they share of the state needs a
 // mutex. Keep the partition's lease in the state, and fence every write with it. A call does not
@@ -33,6 +32,8 @@ var errNestedCall = fmt.Errorf("partition: %w: a routed call cannot make another
 //
 // A Router is safe for concurrent use. Make one for each set, and keep it: from its first call for
 // a partition that it does not serve, it watches the roster until the Coordinator shuts down.
+//
+// [rules for a transport]: https://github.com/palisade-go/palisade/blob/main/docs/reference/router.md
 type Router[S any] struct {
 	set      *Set
 	err      error // why set is invalid; the other fields are then zero
@@ -60,6 +61,10 @@ func NewRouter[S any](set *Set) *Router[S] {
 		servers:  make([]atomic.Pointer[server[S]], set.count),
 	}
 }
+
+// Format implements [fmt.Formatter]. It prints only the type, whatever the verb, so that
+// r can be printed while it is in use.
+func (r *Router[S]) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "partition.Router") }
 
 // Do runs a call for key once. If this process serves the key, Do is like [Router.DoLocal].
 // Otherwise it calls forward, which must send the call to the owner, where DoLocal runs it.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -72,6 +73,10 @@ func New[Tx any](c *coordinator.Coordinator, guard *sqlfence.Guard[Tx], cfg Conf
 		jobs:      map[string]*jobState{},
 	}, nil
 }
+
+// Format implements [fmt.Formatter]. It prints only the type, whatever the verb, so that
+// r can be printed while it is in use.
+func (r *Runner[Tx]) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "periodic.Runner") }
 
 // Run calls work for each period of job that is due, oldest first, and blocks until ctx is done.
 // Call it in every process, on a goroutine for each job. A period is due once the process's clock,

@@ -110,6 +110,10 @@ func openDiskStore(dir string, syncDir func(string) error) (*DiskStore, error) {
 	return &DiskStore{dir: dir, writeFile: osutil.WriteFile, lock: lock}, nil
 }
 
+// Format implements [fmt.Formatter]. It prints only the type, whatever the verb, so that
+// s can be printed while it is in use.
+func (s *DiskStore) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "httpfence.DiskStore") }
+
 // Close waits for running calls of Load and Save and for the present batch of Prune, and unlocks
 // the directory. Later calls return [fs.ErrClosed]. Close may be called more than once.
 //

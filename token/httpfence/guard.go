@@ -194,6 +194,10 @@ func New(store Store, cfg Config) (*Guard, error) {
 	}, nil
 }
 
+// Format implements [fmt.Formatter]. It prints only the type, whatever the verb, so that
+// g can be printed while it is in use.
+func (g *Guard) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "httpfence.Guard") }
+
 // Wrap returns a handler that passes a write to next only if its token is at
 // least the resource's fence. See the package documentation for details. Handlers
 // that modify the same resources must be wrapped by the same Guard.

@@ -79,6 +79,10 @@ type MemoryStore struct {
 	floor  token.Token
 }
 
+// Format implements [fmt.Formatter]. It prints only the type, whatever the verb, so that
+// m can be printed while it is in use.
+func (m *MemoryStore) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "httpfence.MemoryStore") }
+
 // Load implements [Store]. It never fails.
 func (m *MemoryStore) Load(_ context.Context, resource string) (fence token.Token, found bool, err error) {
 	m.mu.Lock()

@@ -47,7 +47,8 @@ type Config struct {
 	// setting palisade.idle_timeout, in the connection string for example, overrides both.
 	//
 	// The resolution is one millisecond, and zero means DefaultIdleTimeout. It must be zero for
-	// other dialects; see docs/guides/sql.md for MySQL.
+	// other dialects. For MySQL, see
+	// https://github.com/palisade-go/palisade/blob/main/docs/guides/sql.md#paused-holders
 	IdleTimeout time.Duration
 }
 
@@ -130,6 +131,10 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 	}, nil
 }
 
+// Format implements [fmt.Formatter]. It prints only the type, whatever the verb, so that
+// g can be printed while it is in use.
+func (g *Guard[Tx]) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "sqlfence.Guard") }
+
 // Do runs fn in a transaction and commits its writes together with the raised fence of each
 // exclusive key of lease. Calls for one key take turns, even under the same lease: Do blocks while
 // another transaction holds the fence, until ctx is done. See [Guard.DoConcurrent] for calls that
@@ -146,8 +151,8 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 // runs again after a conflict, so it must have no other side effects. If it fails
 // or panics, the transaction is rolled back. On PostgreSQL, it may select another schema with SET
 // LOCAL, if the search path still finds the guard's tables first. If it selects a role, it must
-// restore the previous one before it returns. On MySQL, it must not run USE. See "Several schemas"
-// and "Roles for end users" in docs/reference/guards.md.
+// restore the previous one before it returns. On MySQL, it must not run USE. See [Several schemas]
+// and [Roles for end users].
 //
 // Besides errors from fn, the database and ctx (including its cause), Do returns:
 //   - a [*token.StaleError] if the token is below the fence;
@@ -164,6 +169,9 @@ func NewWithDriver[Tx any](driver Driver[Tx], d Dialect, c Config) (*Guard[Tx], 
 //
 // Do runs up to two statements more than [Fence]. An idempotency key adds two for each lock key, or
 // three on MySQL.
+//
+// [Several schemas]: https://github.com/palisade-go/palisade/blob/main/docs/reference/guards.md#several-schemas
+// [Roles for end users]: https://github.com/palisade-go/palisade/blob/main/docs/reference/guards.md#roles-for-end-users
 func (g *Guard[Tx]) Do(ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) error) error {
 	_, err := g.DoWithReceipt(ctx, lease, withEmptyValue(fn))
 	return err
