@@ -20,12 +20,14 @@ import (
 //	PALISADE_KEY=certs/client-worker.key
 //
 // PALISADE_CLUSTER defaults to the name in the certificate. Every other field that holds data has
-// a variable too, such as PALISADE_TTL; docs/reference/configuration.md lists them. An empty
-// variable counts as unset. Logger is slog.Default(), which also gets a warning for each unknown
-// variable that begins with PALISADE_.
+// a variable too, such as PALISADE_TTL; the [configuration reference] lists them. An empty variable
+// counts as unset. Logger is slog.Default(), which also gets a warning for each unknown variable
+// that begins with PALISADE_.
 //
 // ClientConfigFromEnv reads the certificate files, and makes all checks that Connect makes. The
 // error wraps [ErrInvalid], and lists every problem with the name of its variable.
+//
+// [configuration reference]: https://github.com/palisade-go/palisade/blob/main/docs/reference/configuration.md
 func ClientConfigFromEnv() (ClientConfig, error) {
 	setting.WarnOfUnknownVariables(slog.Default())
 	env := setting.Environment()

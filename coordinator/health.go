@@ -20,7 +20,9 @@ const stallThreshold = 2 * DefaultTTL
 // minUptime is how long a process with failed storage runs before Live asks for a restart that the
 // cluster does not need yet. It limits the restarts of a process whose disk fails again after each
 // Open. It does not prevent a crash loop if Open itself fails, as it does while Linux keeps the
-// file system read-only after a write error; see "Storage failures" in docs/runbooks/cluster.md.
+// file system read-only after a write error; see [Storage failures].
+//
+// [Storage failures]: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/cluster.md#storage-failures
 const minUptime = 10 * time.Minute
 
 // Live returns an error if the process should be restarted. It does not block. It fails in three

@@ -45,12 +45,14 @@ const (
 // answer but commit nothing. Time alone never suffices: a process is not ready while its own
 // seeds, certificate or network may be what keeps it from the cluster, so the rollout of such a
 // mistake stops. A few mistakes, such as a wrong port, look exactly like an outage and do not stop
-// their rollout; see "Mistakes that do not stop a rollout" in docs/reference/clusters.md.
+// their rollout; see [Mistakes that do not stop a rollout].
 //
 // Until the process is ready, the error says what it waits for. Afterwards Ready fails only
 // with [ErrClosed], once the process begins to stop. Unlike [Coordinator.Available], it thus keeps
 // a service reachable while the cluster has no quorum. Do not use it as a startup probe, which
 // would kill a member that needs long to catch up.
+//
+// [Mistakes that do not stop a rollout]: https://github.com/palisade-go/palisade/blob/main/docs/reference/clusters.md#mistakes-that-do-not-stop-a-rollout
 func (c *Coordinator) Ready() error {
 	if c.stopping.Load() {
 		return &Error{"Ready", "", OutcomeNotApplied, cmp.Or(c.closedErr(), ErrClosed)}

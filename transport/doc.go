@@ -37,6 +37,9 @@
 // The process loads them within 15 seconds, and needs no restart. If they are invalid, it logs a
 // warning and keeps the previous ones. It also warns before a certificate expires; see [Expiry].
 //
-// See docs/operations/security.md for what each role may do. "Withdrawing a certificate" in
-// docs/runbooks/cluster.md has the steps of a CA rotation.
+// See [Security] for what each role may do. [Withdrawing a certificate] has the steps of a CA
+// rotation.
+//
+// [Security]: https://github.com/palisade-go/palisade/blob/main/docs/operations/security.md
+// [Withdrawing a certificate]: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/cluster.md#withdrawing-a-certificate
 package transport

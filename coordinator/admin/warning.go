@@ -12,7 +12,9 @@ type Warning struct {
 }
 
 // WarningKind identifies the condition of a [Warning]. The values do not change, but later versions
-// may add others. "Warnings" in docs/runbooks/cluster.md says what to do about each.
+// may add others. The [runbook] says what to do about each.
+//
+// [runbook]: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/cluster.md#warnings
 type WarningKind string
 
 // The kinds of warnings that concern the running cluster.

@@ -58,9 +58,11 @@ func (c *Clock) SetRate(rate float64) {
 // the clock is frozen, the node's renewal, expiry and retry deadlines do not
 // arrive.
 //
-// A frozen clock exceeds the 5% drift that docs/reference/guarantees.md assumes. A lease can
-// then report that it is held after the key was granted again, and only fencing
-// protects the resource. See package history for how to check such a test.
+// A frozen clock exceeds the 5% drift that the [guarantees] assume. A lease can then report that it
+// is held after the key was granted again, and only fencing protects the resource. See package
+// history for how to check such a test.
+//
+// [guarantees]: https://github.com/palisade-go/palisade/blob/main/docs/reference/guarantees.md
 func (c *Clock) Freeze() {
 	c.node.SetFaults(func(f *testcluster.Faults) { f.ClockFrozen = true })
 }

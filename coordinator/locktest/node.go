@@ -129,7 +129,7 @@ func (n *Node) WaitVoter(ctx context.Context) error {
 			return errors.New("it is not a voting member")
 		}
 		for _, step := range cluster.Pending {
-			if step.Node == self || step.Action == "remove replica" && slices.Contains(cluster.Groups[step.Group-1].Voters, self) {
+			if step.Node == self || step.Action == admin.ActionRemoveReplica && slices.Contains(cluster.Groups[step.Group-1].Voters, self) {
 				return fmt.Errorf("a step is pending: %v", step)
 			}
 		}

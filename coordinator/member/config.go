@@ -57,11 +57,13 @@ const (
 //	}
 //
 // For local development, set only Development. For other fields, the zero value selects the
-// default. docs/reference/configuration.md explains how to choose the values.
+// default. The [configuration reference] explains how to choose the values.
 //
 // Groups, Replicas, MaxTTL and Size form the bootstrap config, which must be the same on all
 // members of a new cluster. Afterwards, members use the values that the cluster has stored. Only a
 // recovery changes the first three; see package admin.
+//
+// [configuration reference]: https://github.com/palisade-go/palisade/blob/main/docs/reference/configuration.md
 type Config struct {
 	// Development runs a cluster of one, without a network, for a program that you restart and
 	// debug on your own machine. Never set it in production: its locks exclude no other process.
@@ -90,8 +92,8 @@ type Config struct {
 	//
 	// With [Ephemeral], the running processes replace the lost cluster with an empty one by
 	// themselves. That ends all leases, minimum holds and detached locks. It is safe only if Seeds
-	// list every running process, at most a minute late. See "Storage" in
-	// docs/reference/configuration.md.
+	// list every running process, at most a minute late. See
+	// https://github.com/palisade-go/palisade/blob/main/docs/reference/configuration.md#storage
 	Storage Storage
 
 	// Cluster is the cluster's name: 1 to 64 ASCII letters, digits, hyphens,
@@ -163,7 +165,8 @@ type Config struct {
 	// minute.
 	//
 	// Set it before the first start, because raising it later ends all leases. Before you lower it,
-	// end the leases that have a longer TTL. See "Maximum TTL" in docs/reference/configuration.md.
+	// end the leases that have a longer TTL. See
+	// https://github.com/palisade-go/palisade/blob/main/docs/reference/configuration.md#maximum-ttl
 	MaxTTL time.Duration
 
 	// TTL is the time to live of leases acquired without WithTTL, from
@@ -177,7 +180,8 @@ type Config struct {
 	// limits of the calls that wait some election timeouts for a response, such as TryAcquire.
 	//
 	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all members. The
-	// default is 1 second. See "Election timeout" in docs/reference/configuration.md.
+	// default is 1 second. See
+	// https://github.com/palisade-go/palisade/blob/main/docs/reference/configuration.md#election-timeout
 	ElectionTimeout time.Duration
 
 	// Limits bounds the size and number of requests.
@@ -198,7 +202,8 @@ type Config struct {
 	//	}}
 	//
 	// A tenant may use only the keys with a listed prefix. "*" applies to all tenants without an
-	// entry, and a file without it is invalid. docs/operations/sharing.md describes each field.
+	// entry, and a file without it is invalid. For each field, see
+	// https://github.com/palisade-go/palisade/blob/main/docs/operations/sharing.md#policies
 	//
 	// The member reads the file every second. If it is missing, empty or invalid, the member keeps
 	// the last valid policies. If there were none since Open, it serves no clients other than
@@ -227,8 +232,10 @@ type Config struct {
 // ClientLimits protects members from their clients. Use the same values on all
 // members. Zero fields select the defaults.
 //
-// With the defaults, clients can make a member use about 900 MiB. "Memory" in
-// docs/reference/clusters.md has the formula, and explains how to set GOMEMLIMIT.
+// With the defaults, clients can make a member use about 900 MiB. The reference on [memory] has the
+// formula, and explains how to set GOMEMLIMIT.
+//
+// [memory]: https://github.com/palisade-go/palisade/blob/main/docs/reference/clusters.md#memory
 type ClientLimits struct {
 	// MaxConnections limits the client connections of this member. Each client makes
 	// at most one to each member. Clients of one tenant can together use at most half of the
@@ -255,8 +262,8 @@ type ClientLimits struct {
 	// The minimum holds, lock-delays and detached locks that members leave have a separate limit of
 	// the same size, which members share by the same rule.
 	//
-	// The default is 64 MiB, which allows one tenant about 80,000 leases with short keys. See "Size
-	// of a request" in docs/reference/configuration.md.
+	// The default is 64 MiB, which allows one tenant about 80,000 leases with short keys. See
+	// https://github.com/palisade-go/palisade/blob/main/docs/reference/configuration.md#size-of-a-request
 	MaxBytes int
 
 	// MaxWatches limits the watches of clients on this member. Each takes about 10 KiB. Clients

@@ -29,7 +29,7 @@ var hostname = os.Hostname
 //	PALISADE_KEY=certs/member.key
 //
 // Every other field that holds data has a variable too, such as PALISADE_ZONE or PALISADE_MAX_TTL;
-// docs/reference/configuration.md lists them. An empty variable counts as unset, and one with a
+// the [configuration reference] lists them. An empty variable counts as unset, and one with a
 // comment or quotes is invalid. Logger is slog.Default().
 //
 // Any other variable that begins with PALISADE_, in any letter case, is invalid, because it may be
@@ -38,6 +38,8 @@ var hostname = os.Hostname
 //
 // ConfigFromEnv reads the certificate files, and checks the configuration as Open does. The error
 // wraps [coordinator.ErrInvalid], and lists every problem with the name of its variable.
+//
+// [configuration reference]: https://github.com/palisade-go/palisade/blob/main/docs/reference/configuration.md
 func ConfigFromEnv() (Config, error) {
 	logger := slog.Default()
 	env := setting.Environment()

@@ -108,8 +108,8 @@ func ExampleRouter() {
 	log.Print(err)
 }
 
-// This Service counts in memory, so a move resets its counters. docs/guides/routing.md has one that
-// stores its state.
+// This Service counts in memory, so a move resets its counters. To store the state, see
+// https://github.com/palisade-go/palisade/blob/main/docs/guides/durable-state.md
 func ExampleService() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()

@@ -3,7 +3,7 @@
 //
 // Every process calls [Runner.Run]. When a period is due, the process that gets the job's key does
 // the work. It saves the results in a guarded transaction, which also advances the job's row in the
-// table palisade_job. See docs/guides/jobs.md.
+// table palisade_job. See the [guide].
 //
 // A row of your own tables can commit after the period of its timestamp was saved. So let the save
 // mark the rows that it counts, as the example does. The next period then takes a late one.
@@ -22,4 +22,6 @@
 //  5. In one guarded transaction, it advances the row and saves the results. The update requires
 //     the row of step 2. Otherwise a failover of the database that has lost the previous period
 //     would leave a gap, and an operator's edit would be overwritten.
+//
+// [guide]: https://github.com/palisade-go/palisade/blob/main/docs/guides/jobs.md
 package periodic

@@ -104,3 +104,15 @@ func TestDocs_ReferencesResolve(t *testing.T) {
 	}
 	require.NotZero(t, checked)
 }
+
+// pkg.go.dev can follow only a URL.
+func TestDocs_PublicCommentsLinkByURL(t *testing.T) {
+	publicSource := regexp.MustCompile(`^(coordinator|statemachine|token|transport)/`)
+	barePath := regexp.MustCompile(`(?m)^\s*//(.* )?docs/[\w/-]+\.md`)
+	for name, text := range readAll(t, ".go") {
+		isHidden := strings.Contains(name, "/internal/") || strings.HasSuffix(name, "_test.go")
+		if publicSource.MatchString(name) && !isHidden {
+			assert.Empty(t, barePath.FindAllString(text, -1), name)
+		}
+	}
+}

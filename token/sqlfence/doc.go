@@ -43,7 +43,7 @@
 // A holder that pauses inside its transaction blocks the next holder until
 // PostgreSQL ends the session; see [Config.IdleTimeout]. That does not happen while the holder
 // sends data, as with COPY FROM. MySQL needs timeouts in the DSN. SQLite has a single write lock
-// per file and no such timeout. "Paused holders" in docs/guides/sql.md has the settings.
+// per file and no such timeout. [Paused holders] has the settings.
 //
 // On MySQL, a deadlock or DDL ends the transaction, and later statements commit
 // one by one without a fence. Stop at the first error, and do not run DDL.
@@ -60,6 +60,9 @@
 // modernc.org/sqlite and mattn/go-sqlite3. With other drivers nothing is retried,
 // and every failed commit returns [token.ErrUnknownOutcome].
 //
-// See docs/guides/sql.md for a guide. Runnable examples are in the nested module
-// drivertest, which keeps database drivers out of this module.
+// See also the [guide]. Examples for sqlx, GORM and ent are in the nested module drivertest, which
+// keeps database drivers out of this module.
+//
+// [Paused holders]: https://github.com/palisade-go/palisade/blob/main/docs/guides/sql.md#paused-holders
+// [guide]: https://github.com/palisade-go/palisade/blob/main/docs/guides/sql.md
 package sqlfence
