@@ -345,6 +345,17 @@ spec:
             summary: Nodes of {{ $labels.job }} have reported stale writes for 15 minutes.
             runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadepersistentstalewrites
 
+        # The candidates fail in turn, so the sum covers all processes. An outage of a minute makes
+        # the expression true for about six.
+        - alert: PalisadeLeaderFailing
+          expr: sum by (job) (increase(palisade_election_failed_terms_total[5m])) > 0
+          for: 15m
+          labels:
+            severity: critical
+          annotations:
+            summary: The leaders of an election in {{ $labels.job }} have returned errors for 15 minutes.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/runbooks/alerts.md#palisadeleaderfailing
+
         # A move or a crash leaves a partition idle for seconds.
         - alert: PalisadePartitionsIdle
           expr: palisade_partitions_idle > 0
