@@ -202,6 +202,8 @@ func busyTargets() []target {
 		case w.Optional:
 		case w.Saturated:
 			list = append(list, toEtcd(suite.AcquireP50, 1.5))
+		case w.LargeHeap:
+			list = append(list, toEtcd(suite.AcquireP50, 1.4))
 		default:
 			list = append(list, toEtcd(suite.AcquireP50, 1.4), toEtcd(suite.RequestP99, 1.15))
 		}

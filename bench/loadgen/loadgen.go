@@ -126,6 +126,9 @@ type Result struct {
 	Duration time.Duration
 	// Acquire and Release are the latencies of those pairs.
 	Acquire, Release Histogram
+	// Pair is the time from the call of each acquire to the end of its release. Unlike Acquire, it
+	// excludes the delay of a worker that has fallen behind Plan.Interval.
+	Pair Histogram
 	// WorkerPairs is the number of pairs per worker.
 	WorkerPairs []uint64
 	// Failures counts the errors ignored because of Plan.IgnoreErrors.
@@ -145,6 +148,7 @@ func (r *Result) Merge(other Result) {
 	r.Duration = max(r.Duration, other.Duration)
 	r.Acquire.Merge(other.Acquire)
 	r.Release.Merge(other.Release)
+	r.Pair.Merge(other.Pair)
 	r.WorkerPairs = append(r.WorkerPairs, other.WorkerPairs...)
 	r.LongestPause = max(r.LongestPause, other.LongestPause)
 	r.Failures += other.Failures
@@ -314,6 +318,7 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 			r.WorkerPairs[0]++
 			r.Acquire.Add(late + granted.Sub(start))
 			r.Release.Add(end.Sub(granted) - w.plan.Hold)
+			r.Pair.Add(end.Sub(start))
 		case end >= w.to && w.plan.Contended:
 			r.Acquire.Add(late + granted.Sub(start))
 		}

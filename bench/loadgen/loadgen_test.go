@@ -123,6 +123,14 @@ func TestPool_MeasurementInterval(t *testing.T) {
 	}
 }
 
+func TestPool_PairExcludesBacklog(t *testing.T) {
+	b := &fakeLocks{acquireTime: 2 * ms, releaseTime: ms}
+	result, err := b.pool().Run(t.Context(), Plan{Workers: 1, Prefix: "k", Interval: ms / 2, Duration: 300 * ms})
+	require.NoError(t, err)
+	require.Greater(t, result.Acquire.Quantile(0.5), 100*ms)
+	require.InEpsilon(t, 3*ms, result.Pair.Quantile(0.99), 0.01)
+}
+
 func TestPool_AsyncDoesNotWaitForRelease(t *testing.T) {
 	b := &fakeLocks{acquireTime: 2 * ms, releaseTime: 2 * ms}
 	result, err := b.pool().Run(t.Context(), Plan{Workers: 1, Prefix: "k", Duration: 21 * ms, Async: true})

@@ -87,6 +87,7 @@ func (b busy) workload(name, activity string) Workload {
 		Exclusive:   true,
 		Optional:    b.goroutines > manyGoroutines || b.holdOnly || b.intermittent,
 		Saturated:   b.goroutines > 0,
+		LargeHeap:   b.largeHeap,
 		Measure:     b.measure,
 	}
 }

@@ -14,6 +14,8 @@ import (
 var (
 	LeasesLost     = Metric{"leases lost", "", false}
 	NewClient      = Metric{"new client's first lock", "ms", false}
+	PairP50        = Metric{"pair p50 without backlog", "ms", false}
+	PairP99        = Metric{"pair p99 without backlog", "ms", false}
 	FloodCompleted = Metric{"flood: operations/s", "1/s", true}
 	FloodFailed    = Metric{"flood: errors/s", "1/s", false}
 )
@@ -124,6 +126,8 @@ func noisyValues(r loadgen.Result) Values {
 	}
 	v.setTime(AcquireP50, r.Acquire.Quantile(0.5))
 	v.setTime(AcquireP99, r.Acquire.Quantile(0.99))
+	v.setTime(PairP50, r.Pair.Quantile(0.5))
+	v.setTime(PairP99, r.Pair.Quantile(0.99))
 	return v
 }
 

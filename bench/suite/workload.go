@@ -43,6 +43,9 @@ type Workload struct {
 	Optional bool
 	// Saturated is set for the busy workloads whose goroutines keep all processors in use.
 	Saturated bool
+	// LargeHeap is set for the busy workload whose applications collect garbage. Their collectors
+	// compete for the machine's cores, so the time of their requests varies too much for a target.
+	LargeHeap bool
 	// Measure runs the workload. It returns an *UnsupportedError if the cluster
 	// lacks a required capability.
 	Measure func(context.Context, Trial) (Values, error)
@@ -239,7 +242,7 @@ var Metrics = []Metric{
 	Syncs, Allocation, PeakRate, MinimumHolds, Connections, MemoryFull, MemoryBefore, PeakMemory,
 	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,
 	CommitsPerSecond, WriteP50, WriteP99, FailedTransactions,
-	LeasesLost, NewClient, FloodCompleted, FloodFailed,
+	LeasesLost, NewClient, PairP50, PairP99, FloodCompleted, FloodFailed,
 	Elections, Utilization, RequestP99,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99, RemoteRoundTripP50,
 }
