@@ -279,28 +279,44 @@ func TestServe_MemoryOfRequestsIsBounded(t *testing.T) {
 	})
 }
 
-// The calls fill the budget, and then each needs more memory for its answer.
-func TestServe_AnswersHaveReserve(t *testing.T) {
-	const calls = 10 * maxBacklog
-	runPair(t, func(p *pair) {
-		p.requireServed()
-		p.network.BlackHole(ownerAddress, callerAddress)
-		wait := p.start(p.Context(), calls, Request{Key: "1s", Method: "medium"})
-		filler := BudgetBytes - p.owner.accepted.used.Load()
-		p.owner.accepted.used.Add(filler)
-		defer p.owner.accepted.used.Add(-filler)
-		time.Sleep(2 * time.Second)
-		p.network.HealAll()
-		require.Equal(p, map[Status]int{StatusOK: calls}, wait())
-	})
+// The calls nearly fill the budget, and all of them end before the writer runs.
+func TestReply_HasReserve(t *testing.T) {
+	const (
+		calls       = 20_000
+		resultBytes = 16_000
+	)
+	var h Hub
+	var slow conn
+	cost := acceptedCost(&Request{})
+	answer := func(to *conn, result []byte) Status {
+		require.True(t, h.accepted.take(cost, BudgetBytes), "a request was refused")
+		a := &reply{hub: &h, reserved: cost, Answer: Answer{Status: StatusOK, Result: result}}
+		a.fit(to)
+		slow.queue.add(a)
+		return a.Status
+	}
+	for range calls {
+		require.Equal(t, StatusOK, answer(&slow, large[:resultBytes]))
+	}
+
+	for answer(&slow, large) == StatusOK {
+		continue
+	}
+	filler := BudgetBytes - int64(cost) - h.accepted.used.Load()
+	h.accepted.used.Add(filler)
+	require.Equal(t, StatusOK, answer(nil, large), "the slow caller has left no reserve for others")
+
+	slow.queue.discardAll()
+	require.Equal(t, filler, h.accepted.used.Load(), "the budget has leaked")
+	require.Zero(t, h.reserve.used.Load(), "the reserve has leaked")
 }
 
 func TestServe_MemoryOfAnswersIsBounded(t *testing.T) {
 	runPair(t, func(p *pair) {
 		p.requireServed()
 		defer p.fillBudget(0)()
-		p.owner.reserve.used.Add(backlogReserveBytes)
-		defer p.owner.reserve.used.Add(-backlogReserveBytes)
+		p.owner.reserve.used.Add(reserveBytes)
+		defer p.owner.reserve.used.Add(-reserveBytes)
 		p.network.BlackHole(ownerAddress, callerAddress)
 		p.start(p.Context(), 1, Request{Method: "large"}) // its answer blocks the writer
 		var waits []func() map[Status]int

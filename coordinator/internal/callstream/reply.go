@@ -34,11 +34,12 @@ func (a *reply) fit(c *conn) {
 		limit = largeBudgetBytes
 		reserveLimit = backlogReserveBytes
 	}
+	// The reserve goes first, which leaves the budget to the requests that are still arriving.
 	switch {
-	case a.hub.accepted.take(missing, limit):
-		a.reserved = size
 	case a.hub.reserve.take(missing, reserveLimit):
 		a.borrowed = missing
+	case a.hub.accepted.take(missing, limit):
+		a.reserved = size
 	default:
 		a.lose("the owner has no memory left for its answer")
 	}
@@ -56,6 +57,8 @@ func (a *reply) encode(frame *bytes.Buffer) {
 func (a *reply) discard() {
 	if a.hub != nil {
 		a.hub.accepted.release(a.reserved)
+	}
+	if a.borrowed > 0 {
 		a.hub.reserve.release(a.borrowed)
 	}
 }
