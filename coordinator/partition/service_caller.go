@@ -121,15 +121,10 @@ func (s *Service[S]) route(ctx context.Context, request callstream.Request) ([]b
 	if err := s.router.checkCall(ctx); err != nil {
 		return nil, notRun(err)
 	}
-	// A request and its answer are dropped at the deadline. If ctx did not end then, like some that
-	// programs implement themselves, the call would wait for ever.
-	if deadline, ok := ctx.Deadline(); ok {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadline(ctx, deadline)
-		defer cancel()
-		if err := ctx.Err(); err != nil {
-			return nil, notRun(err)
-		}
+	ctx, finish := enforceDeadline(ctx)
+	defer finish()
+	if err := ctx.Err(); err != nil {
+		return nil, notRun(err)
 	}
 	if err := s.hub.Begin(&request); err != nil {
 		return nil, notRun(fmt.Errorf("%w: %v", coordinator.ErrLimitExceeded, err))
@@ -152,6 +147,29 @@ func (s *Service[S]) route(ctx context.Context, request callstream.Request) ([]b
 		return nil, err
 	}
 	return nil, unknownf("%q has no answer: %w", request.Method, err)
+}
+
+// maxTimerDelay is for how long after its deadline a context is still expected to end.
+const maxTimerDelay = 250 * time.Millisecond
+
+// enforceDeadline returns a context that ends at the deadline of ctx, even if ctx does not, like
+// some that programs implement themselves. A request and its answer are dropped at the deadline, so
+// such a call would otherwise wait for ever. Call finish when the call has ended.
+//
+// An ordinary ctx has a timer for the same instant, which may fire second. So after a timeout,
+// finish waits for it. Otherwise the caller could get the timeout while ctx.Err is still nil.
+func enforceDeadline(ctx context.Context) (_ context.Context, finish func()) {
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		return ctx, func() {}
+	}
+	enforced, cancel := context.WithDeadline(ctx, deadline)
+	return enforced, func() {
+		if enforced.Err() != nil {
+			wait.Sleep(ctx, time.Until(deadline.Add(maxTimerDelay)))
+		}
+		cancel()
+	}
 }
 
 // A serviceCall is the carrier of one call of a Method. It takes both ways through the Hub, so that
