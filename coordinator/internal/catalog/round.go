@@ -120,6 +120,7 @@ func (r Round) Silent() []string {
 const (
 	noAnswerFrom = "no answer from "
 	lastKnownAs  = " (last known as "
+	moreSuffix   = " more"
 )
 
 // describeSilent describes a result of Silent that is not empty. It gives addresses, which an Order
@@ -141,7 +142,7 @@ func (r Round) describeSilent(silent []string) string {
 		names = append(names, address)
 	}
 	if len(silent) > maxNamed {
-		names = append(names, fmt.Sprintf("and %d more", len(silent)-maxNamed))
+		names = append(names, fmt.Sprint("and ", len(silent)-maxNamed, moreSuffix))
 	}
 	return noAnswerFrom + strings.Join(names, ", ")
 }

@@ -141,7 +141,7 @@ func (c *Catalog) Status(reports Reports, waited time.Duration) Status {
 		c.secondClusterWarnings(reports),
 		c.settingWarnings(reports),
 		c.zoneWarnings(),
-		s.omitHealthyAddresses(c.recoveryWarnings(reports)),
+		s.omitHealthyAddresses(c.recoveryWarnings(reports), reports),
 		c.diskWarnings(reports),
 		c.starvationWarnings(reports),
 		c.sizeWarnings(reports),
@@ -155,22 +155,33 @@ func (c *Catalog) Status(reports Reports, waited time.Duration) Status {
 	return s
 }
 
+// newSpareTime is for how long after its start a spare may be named by a warning from before that
+// start. It is the first step of RoundUptime that exceeds CheckInterval.
+const newSpareTime = 5 * time.Minute
+
 // omitHealthyAddresses returns warnings without the silent addresses at which s lists a healthy
-// member or spare. It drops a warning that has no other address. Otherwise:
+// member, or a new spare. It drops a warning that has no other address. Otherwise:
 //
 //  1. A RecoveryCheck finds an address silent, and its warning stands until the next round.
 //  2. The process returns at that address, and the status lists it as healthy.
 //  3. For up to CheckInterval, the same status tells the operator to turn its machine off.
 //
+// An older spare stays in the warning. It can look healthy on the streams that it has opened,
+// although nobody can dial it, and no other warning would say so.
+//
 // A report carries a warning only as text, so this takes the result of Round.describeSilent apart.
-func (s Status) omitHealthyAddresses(warnings []Warning) (kept []Warning) {
-	processes := slices.Concat(s.Members, s.Spares)
+// It leaves a list that is cut short as it is.
+func (s Status) omitHealthyAddresses(warnings []Warning, reports Reports) (kept []Warning) {
+	isOld := func(spare MemberStatus) bool { return reports[spare.ID].Uptime >= newSpareTime }
+	newSpares := slices.DeleteFunc(slices.Clone(s.Spares), isOld)
+	processes := slices.Concat(s.Members, newSpares)
 	isHealthy := func(entry string) bool {
 		address, _, _ := strings.Cut(entry, lastKnownAs)
 		return slices.ContainsFunc(processes, func(m MemberStatus) bool { return m.Address == address && m.Problem == "" })
 	}
 	for _, w := range warnings {
-		if list, ok := strings.CutPrefix(w.Problem, noAnswerFrom); ok {
+		list, isSilent := strings.CutPrefix(w.Problem, noAnswerFrom)
+		if isSilent && !strings.HasSuffix(list, moreSuffix) {
 			silent := slices.DeleteFunc(strings.Split(list, ", "), isHealthy)
 			if len(silent) == 0 {
 				continue
