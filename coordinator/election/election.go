@@ -135,15 +135,15 @@ const (
 //     resigns, and campaigns again, which also replaces a stale token. While terms keep failing,
 //     the delay between campaigns grows from 50 milliseconds to 5 seconds.
 //   - If lead returns nil while it is still the leader, Run returns nil.
-//   - If ctx is done, or the Coordinator starts to shut down, Run cancels lead's context. It
-//     returns the context's error or [coordinator.ErrClosed], unless lead fails with another
-//     error than [token.ErrStale]. Shutdown waits for lead to return.
-//   - Once [coordinator.Coordinator.Run] is stopping, Run returns an error of lead even if ctx is
-//     not done, as with [context.WithoutCancel].
+//   - If ctx is done, or the Coordinator starts to shut down, Run cancels lead's context. If lead
+//     then returns nil, the cancellation or [token.ErrStale], Run returns the context's error or
+//     [coordinator.ErrClosed]. Otherwise it returns lead's error. Shutdown waits for lead.
+//   - If lead fails while [coordinator.Coordinator.Run] is stopping, Run returns that error and
+//     does not campaign again, even if ctx is not done.
 //   - If lead panics, the term ends, any lock-delay applies, and the panic continues.
 //
 // To stop on an error, cancel ctx without a cause, and return the error from lead. For work that
-// runs once, use [coordinator.Coordinator.Do].
+// runs once, use [coordinator.Coordinator.Do], and give its write an idempotency key.
 //
 // Run retries a campaign that fails with ErrUnavailable, ErrLimitExceeded,
 // ErrLeaseLost or ErrRevoked, after a backoff of up to 5 seconds. The Coordinator's observers
@@ -184,16 +184,18 @@ func (e *Election) Run(ctx context.Context, value string, lead func(context.Cont
 		case running.Err() != nil && errors.Is(leadErr, token.ErrStale):
 			e.reportFailure(lease, leadErr)
 			continue
+		case running.Err() != nil && leadErr != nil:
+			return err
 		case leadErr != nil:
-			// Coordinator.Run waits for its work. If that work ignores the signal, and lead keeps
-			// failing, more campaigns would keep the process from stopping.
-			if running.Err() != nil || process.Stopping().Err() != nil {
-				return err
-			}
 			// Suppose that the leader's database is down, and that Run returned the error. Each
 			// candidate would be elected, fail and return in turn. The members among them would
 			// stop, and the cluster would lose its quorum.
 			e.reportFailure(lease, leadErr)
+			// Coordinator.Run waits for its work. If that work ignores the signal, and lead keeps
+			// failing, more campaigns would keep the process from stopping.
+			if process.Stopping().Err() != nil {
+				return err
+			}
 			if time.Since(elected) > maxBackoff { // after a long term, this is a new failure
 				backoff = minBackoff
 			}

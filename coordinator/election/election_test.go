@@ -13,6 +13,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/election"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -340,6 +341,8 @@ func TestRun_ReturnsErrorOnceProcessIsStopping(t *testing.T) {
 			require.NoError(t, term.ctx.Err())
 			c.result <- failure
 			require.ErrorIs(t, receive(f, stopped), failure)
+			isCounted := bridge.AdminOf(f.admin).Elections().StaleTerms.Load() == 1
+			require.Equal(t, errors.Is(failure, token.ErrStale), isCounted)
 		})
 	}
 }
