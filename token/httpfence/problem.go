@@ -22,7 +22,8 @@ var (
 	ErrUnavailable = guard.NewNotApplied("httpfence: unavailable")
 	// ErrNoGuard reports that a response lacks the Fencing-Token header with which a guard
 	// confirms that it has checked the request, or that a cache has answered a read with the
-	// response to an earlier one. A guard also omits that header if the handler has failed.
+	// response to an earlier one. A guard also omits that header from a 2xx response if the
+	// handler has panicked, or if ginfence has seen it fail.
 	ErrNoGuard = errors.New("httpfence: response did not come from a guard, or its handler has failed")
 )
 

@@ -14,7 +14,7 @@ import (
 // Header names used by the protocol.
 const (
 	// TokenHeader carries the lease's token in a request. In a response, it carries
-	// the token that the guard has accepted, even if the handler has then failed.
+	// the token that the guard has accepted, even if the status is an error.
 	TokenHeader = "Fencing-Token"
 	// SharedHeader is "true" in a request whose token belongs to a shared lease.
 	SharedHeader = "Fencing-Shared"

@@ -23,18 +23,18 @@ import (
 //
 // A request with a token that has failed loses the token, so an [httpfence.Transport] reports a
 // 2xx as [httpfence.ErrNoGuard], and for a write also as token.ErrUnknownOutcome. If the token was
-// already sent, the response is aborted. An error status, of 400 or more, keeps the token if it was
-// sent in time. Only the handlers after the middleware count:
+// already sent, the response is aborted. The response keeps the token if it begins with a status
+// of 400 or more. Only the handlers after the middleware count:
 //
 //   - A write has failed after a panic, a call of Context.Error, or an error status that comes too
 //     late, because the response has begun with a lower one.
-//   - A read has failed after a panic, or after a body that Context.Error and Context.Abort follow.
-//     Gin calls both when it cannot render the rest of a body.
+//   - A read has failed after a panic, or if both Context.Error and Context.Abort are called after
+//     the body has begun. Gin calls both when it cannot render the rest of a body.
 //
 // Handlers can fail after they have answered, so the response to a request with a token is held
 // back until they return. It is sent earlier if they flush it, or if its body exceeds 64 KiB. The
-// rest cannot be aborted if an earlier middleware other than gin-contrib/gzip has wrapped the
-// ResponseWriter without an Unwrap method.
+// rest cannot be aborted if an earlier middleware has wrapped the ResponseWriter without an Unwrap
+// method, unless that is gin-contrib/gzip and it compresses the body.
 //
 // With or without a token, if a handler calls Context.Error and leaves the status at 200 without a
 // body, the status becomes 500.

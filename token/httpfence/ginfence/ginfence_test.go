@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -307,6 +308,8 @@ func TestMiddleware_AbortsAnswerThatWasSent(t *testing.T) {
 		"large body": respond(200, largeBody),
 		"stream":     steps(respond(200, "a"), flush),
 	}
+	layouts := maps.Clone(layouts)
+	layouts["error logger behind gzip"] = layout{before: gin.HandlersChain{recovery, compress, gin.ErrorLogger()}}
 	for name, tt := range map[string]struct {
 		method  string
 		failure gin.HandlerFunc

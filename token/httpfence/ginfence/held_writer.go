@@ -209,5 +209,12 @@ func (w *heldWriter) abort() {
 	err := http.NewResponseController(w.ResponseWriter).SetWriteDeadline(pastDeadline)
 	if err != nil {
 		w.ResponseWriter.WriteHeader(http.StatusInternalServerError)
+		w.c.Writer = abortedWriter{w.ResponseWriter}
 	}
 }
+
+// An abortedWriter keeps the error status that abort has set. Otherwise an error middleware between
+// the compressor and the guard could set a lower one, and the compressor would complete its stream.
+type abortedWriter struct{ gin.ResponseWriter }
+
+func (abortedWriter) WriteHeader(int) {}
