@@ -135,7 +135,7 @@ func (w *worker[Tx]) workAndSave(ctx context.Context, lease *coordinator.Lease, 
 	if w.job.startsBefore(at.row) && at.next.From.After(w.job.Start) {
 		// The save has lowered the column started, so no process logs this again.
 		w.log(slog.LevelWarn, "a periodic job omits the periods that its earlier Start has added; "+
-			"to run them and repeat all later ones, set the row's finished to Start",
+			"to run them and repeat all later ones, see docs/runbooks/application.md#skipping-or-repeating-a-period",
 			"start", w.job.Start, "previous_start", at.row.started)
 	}
 	return nil
