@@ -899,7 +899,7 @@ func ExampleCoordinator_Do_objectStore() {
 }
 
 func publish(ctx context.Context, c *coordinator.Coordinator, guard *objectfence.Guard, day, path string) error {
-	return c.Do(ctx, "export", func(ctx context.Context, lease *coordinator.Lease) error {
+	return c.Do(ctx, "export/"+day, func(ctx context.Context, lease *coordinator.Lease) error {
 		ctx, cancel := context.WithTimeout(ctx, 10*time.Minute) // longer than an upload
 		defer cancel()
 		file, err := os.Open(path)
