@@ -21,8 +21,8 @@ import (
 // the returned lease.
 //
 // Acquire keeps waiting through outages. If its request cannot be renewed for
-// 0.9 × TTL, it loses its position and joins the end of the queue again. On a client,
-// it also continues in a recovered cluster; see [ErrClusterChanged].
+// 0.9 × TTL, it loses its position and joins the end of the queue again. It also
+// continues in a recovered cluster; see [ErrClusterChanged].
 //
 // Locks are not reentrant. A second Acquire of a held key waits like any other,
 // even on the same goroutine. To acquire a key while holding another, pass a context

@@ -259,7 +259,7 @@ const (
 	LossMaxHold                          // the WithMaxHold limit was reached
 	LossExpired                          // the group expired the lease
 	LossRevoked                          // Coordinator.Revoke was called
-	LossClusterChanged                   // the client moved to a recovered cluster
+	LossClusterChanged                   // the process moved to a recovered cluster
 	LossStopped                          // the Coordinator had a fatal error; see Status.Err
 	LossClosed                           // the Coordinator was closed
 )

@@ -20,10 +20,12 @@
 // The top of every page shows the errors of [coordinator.Coordinator.Available] and
 // [coordinator.Coordinator.Live]. A member adds what keeps its replicas from voting, and the
 // diagnosis of palisadectl status, from its own view of the cluster. Pages update every
-// two seconds. When the data was requested over five seconds ago, its time and age replace those
-// lines. That warning, and a banner for every state but healthy, stay in view when the page is
-// scrolled. Before Open or Connect, and for up to ten seconds after it, a process that is not ready
-// yet says only that it is starting. The heading names the process that has answered.
+// two seconds. If a page's data is over five seconds old, the page shows its time and age in place
+// of the errors and the diagnosis.
+//
+// That age, and a banner for every state but healthy, stay in view when the page is scrolled.
+// Before Open or Connect, and for up to ten seconds after it, a process that is not ready yet says
+// only that it is starting. The heading names the process that has answered.
 //
 // The pages and their JSON show keys and request IDs, so nobody gets them until
 // [Options.Authorize] is set.
@@ -32,7 +34,7 @@
 //
 //	/            /json             overview; accepts sort (age, waiters, expiry, key), page and range (1m, 10m, 1h)
 //	/key         /json/key         one key, named by ?key= or ?hex=; accepts page and linearizable
-//	/find        /json/find        keys that start with prefix and contain q, in any case; both are optional
+//	/find        /json/find        keys that start with prefix and contain q, in any letter case; both are optional
 //	/partitions  /json/partitions  one set of package partition, named by ?name=
 //
 // The parameters hex and prefix_hex give a key and a prefix in hexadecimal.
@@ -79,7 +81,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
-// Options configures a [Dashboard]. The zero value is ready to use.
+// Options configures a [Dashboard]. With the zero value, nobody may see its pages.
 type Options struct {
 	// Authorize decides who sees the dashboard. It is called for every request. If it returns
 	// an error, the response is 403 Forbidden and does not include the error's text, unless that

@@ -59,8 +59,7 @@ func (c *Clock) SetRate(rate float64) {
 // arrive.
 //
 // A frozen clock exceeds the 5% drift that the [guarantees] assume. A lease can then report that it
-// is held after the key was granted again, and only fencing protects the resource. See package
-// history for how to check such a test.
+// is held after the key was granted again, and only fencing protects the resource.
 //
 // [guarantees]: https://github.com/palisade-go/palisade/blob/main/docs/reference/guarantees.md
 func (c *Clock) Freeze() {

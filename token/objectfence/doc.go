@@ -29,9 +29,9 @@
 // Deleting a pointer or restoring it from a backup lowers its fence. Stop all writers during a
 // restore, and have each holder call [Guard.Accept] afterward. Delete the receipt objects that the
 // backup lacks. If the backup was taken during writes, also delete those that were archived at or
-// after the time that the error names. Until then, a keyed write returns [ErrCorrupt] unless its
-// receipt is in the pointer. The guard can miss the restore, and skip writes that it has undone, in
-// three cases:
+// after the time that [Guard.Receipt] names in its [ErrCorrupt]. Until then, a keyed write returns
+// ErrCorrupt unless its receipt is in the pointer. The guard can miss the restore, and skip writes
+// that it has undone, in three cases:
 //
 //   - Receipts that were archived after the backup have been pruned.
 //   - The first keyed write finds no receipt for its key, and either the backup has no receipts, or
