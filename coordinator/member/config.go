@@ -180,8 +180,9 @@ type Config struct {
 	// limits of the calls that wait some election timeouts for a response, such as TryAcquire.
 	//
 	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all members. The
-	// default is 1 second. See
-	// https://github.com/palisade-go/palisade/blob/main/docs/reference/configuration.md#election-timeout
+	// default is 1 second. See:
+	//
+	//	https://github.com/palisade-go/palisade/blob/main/docs/reference/configuration.md#election-timeout
 	ElectionTimeout time.Duration
 
 	// Limits bounds the size and number of requests.
@@ -262,8 +263,9 @@ type ClientLimits struct {
 	// The minimum holds, lock-delays and detached locks that members leave have a separate limit of
 	// the same size, which members share by the same rule.
 	//
-	// The default is 64 MiB, which allows one tenant about 80,000 leases with short keys. See
-	// https://github.com/palisade-go/palisade/blob/main/docs/reference/configuration.md#size-of-a-request
+	// The default is 64 MiB, which allows one tenant about 80,000 leases with short keys. See:
+	//
+	//	https://github.com/palisade-go/palisade/blob/main/docs/reference/configuration.md#size-of-a-request
 	MaxBytes int
 
 	// MaxWatches limits the watches of clients on this member. Each takes about 10 KiB. Clients

@@ -46,7 +46,7 @@
 //
 // The size of an answer is known only once its call has run. If it does not fit then, the outcome
 // is unknown. Small requests can fill the whole budget, so answers also have a reserve, which no
-// request can use. A stream that has a backlog of large answers can use neither the last part of the
-// reserve nor the budget's last eighth. Otherwise one slow caller would cost all others their
+// request can use. A stream that has a backlog of large answers can use neither the last part of
+// the reserve nor the budget's last eighth. Otherwise one slow caller would cost all others their
 // answers, and leave no room for their requests.
 package callstream
