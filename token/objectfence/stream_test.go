@@ -1,7 +1,9 @@
 package objectfence
 
 import (
+	"bytes"
 	"context"
+	"encoding/hex"
 	"errors"
 	"io"
 	"math/rand/v2"
@@ -72,6 +74,53 @@ func TestPut_RefusesBodyThatWasRead(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, receipt.Replayed)
 	require.Equal(t, "tent", contentOf(t, g, "r"))
+}
+
+func TestPut_OnlyCommitEmptiesBuffer(t *testing.T) {
+	ctx := t.Context()
+	store := newMemStore()
+	g := newGuard(t, &hookStore{Store: store, afterUpload: func() error { return errLost }})
+	body := bytes.NewBufferString("content")
+	_, err := g.Put(ctx, keyed(5, 0), body)
+	require.ErrorIs(t, err, errLost)
+	require.Equal(t, "content", body.String(), "after a failed upload")
+
+	store.setFault(func(func() (ETag, error)) (ETag, error) { return Absent, ErrRejected })
+	_, err = g.Put(ctx, keyed(5, 0), body)
+	require.ErrorIs(t, err, ErrRejected)
+	require.Equal(t, "content", body.String(), "after a failed commit")
+
+	store.setFault(nil)
+	_, err = g.Put(ctx, keyed(5, 0), body)
+	require.NoError(t, err)
+	require.Equal(t, "content", contentOf(t, g, "r"))
+	require.Empty(t, body.String(), "after a commit")
+
+	body.WriteString("repair")
+	receipt, err := g.Put(ctx, keyed(5, 0), body)
+	require.NoError(t, err)
+	require.True(t, receipt.Replayed)
+	require.Equal(t, "repair", body.String(), "after a replay")
+}
+
+// A decoder can return fewer bytes than it has read from the file that it embeds.
+func TestPut_AcceptsDecoderInMultiReader(t *testing.T) {
+	g := newGuard(t, newMemStore())
+	type decoder struct {
+		io.Reader
+		io.Seeker
+	}
+	open := func() decoder {
+		source := strings.NewReader(hex.EncodeToString([]byte("content")))
+		return decoder{hex.NewDecoder(source), source}
+	}
+	_, err := g.Put(t.Context(), keyed(5, 0), open())
+	require.ErrorIs(t, err, token.ErrInvalid)
+	require.ErrorContains(t, err, "see Guard.Put")
+
+	_, err = g.Put(t.Context(), keyed(5, 0), io.MultiReader(open()))
+	require.NoError(t, err)
+	require.Equal(t, "content", contentOf(t, g, "r"))
 }
 
 // sharedBody loses a byte to another reader before each Read.
