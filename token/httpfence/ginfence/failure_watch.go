@@ -29,8 +29,8 @@ func (f *failureWatch) hasOccurred() bool {
 	return !slices.Equal(f.c.Errors, f.earlierErrors[:len(f.c.Errors)])
 }
 
-// record remembers a failure that is visible now. A heldWriter calls it when its response
-// begins. Otherwise:
+// record remembers a failure that is visible now. A heldWriter calls it when a status is set, and
+// when its response begins. Otherwise:
 //
 //  1. A handler panics, or calls Context.Error.
 //  2. A guarded middleware recovers or takes the error, and answers 200 with a message.

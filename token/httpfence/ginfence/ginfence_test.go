@@ -303,6 +303,26 @@ func TestMiddleware_ConnectionResetRecoveredBehindGuard(t *testing.T) {
 	require.Equal(t, http.StatusInternalServerError, got.status)
 }
 
+func TestMiddleware_PanicRecoveredBehindGuardFailsWrite(t *testing.T) {
+	answer200 := gin.CustomRecoveryWithWriter(io.Discard, func(c *gin.Context, _ any) {
+		c.AbortWithStatusJSON(http.StatusOK, gin.H{"ok": false})
+	})
+	for name, tt := range map[string]struct {
+		behind gin.HandlersChain
+		begin  gin.HandlerFunc
+	}{
+		"answer is held":      {gin.HandlersChain{answer200}, respond(200, "done")},
+		"gzip holds recovery": {gin.HandlersChain{compressLarge, answer200}, steps()},
+	} {
+		got := put(t, layout{behind: tt.behind}, steps(tt.begin, panicWith(errFault)))
+		assert.ErrorIs(t, got.err, token.ErrUnknownOutcome, name)
+	}
+
+	stream := steps(respond(200, "a"), flush, panicWith(errFault))
+	got := put(t, layout{behind: gin.HandlersChain{answer200}}, stream)
+	assert.Error(t, got.err, "an answer that was sent must be aborted")
+}
+
 func TestMiddleware_AbortsAnswerThatWasSent(t *testing.T) {
 	beginnings := map[string]gin.HandlerFunc{
 		"large body": respond(200, largeBody),
