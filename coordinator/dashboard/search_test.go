@@ -71,6 +71,26 @@ func TestSearch_Matches(t *testing.T) {
 	}
 }
 
+func TestSearch_MatchesSeparateMarks(t *testing.T) {
+	const (
+		composed   = "H\u00e0 N\u1ed9i"
+		toneMarks  = "Ha\u0300 N\u00f4\u0323i" // as Windows types it
+		decomposed = "Ha\u0300 No\u0323\u0302i"
+	)
+	spellings := []string{composed, toneMarks, decomposed}
+	for _, key := range spellings {
+		for _, text := range spellings {
+			// The longer key sorts first, but the equal one is shown first.
+			result, _ := searchAmong(t, []string{"City/" + key, key, "Ha Noi"}, strings.ToUpper(text))
+			require.Equal(t, 2, result.Matches, "%+q in %+q", text, key)
+			require.Equal(t, key, result.Keys[0].Exact, "%+q in %+q", text, key)
+		}
+	}
+
+	result, _ := searchAmong(t, []string{"a/cafe\u0301"}, "cafe")
+	require.Equal(t, 1, result.Matches, "a text can end before a separate mark")
+}
+
 func TestSearch_ShowsEqualKeyFirst(t *testing.T) {
 	keys := []string{"user/1"}
 	for i := range 1500 {
