@@ -169,7 +169,7 @@ func torture(t *testing.T, db *sql.DB, dialect sqlfence.Dialect, writerEnv strin
 	events := make(map[string][]string)
 	kill := func(p *process) {
 		p.signal(syscall.SIGKILL)
-		require.EqualError(t, p.cmd.Wait(), "signal: killed", "the writer had exited")
+		p.wait(exitKilled)
 		for line := range strings.Lines(p.output()) {
 			if complete, ok := strings.CutSuffix(line, "\n"); ok {
 				event, id, _ := strings.Cut(complete, ":")
