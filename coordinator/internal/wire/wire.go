@@ -48,7 +48,7 @@ func (s Secret) Owner() statemachine.Owner {
 // Hello is the first message from the process.
 type Hello struct {
 	Secret   Secret `cbor:"1,keyasint,omitzero"`
-	Instance string `cbor:"2,keyasint,omitzero"` // distinguishes processes with the same name; for display only
+	Instance string `cbor:"2,keyasint,omitzero"` // distinguishes processes with the same name; need not be unique
 }
 
 // Welcome answers a Hello.

@@ -233,7 +233,7 @@ func TestPeriodic_Stopping(t *testing.T) {
 	}
 }
 
-// Coordinator.Run advises context.WithoutCancel for a job that should finish.
+// A process must stop even if its Runner ignores the signal, as under context.WithoutCancel.
 func TestPeriodic_ProcessStopsWithoutCancel(t *testing.T) {
 	for name, test := range map[string]struct {
 		signalAt time.Duration
