@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"os"
 	"os/exec"
 	"time"
 
@@ -40,6 +41,7 @@ func putOutput(ctx context.Context, guard *objectfence.Guard, lease token.Lease,
 	context.AfterFunc(ctx, func() { w.CloseWithError(ctx.Err()) }) // unblocks both ends
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Stdout = w
+	cmd.Stderr = os.Stderr
 	go func() { w.CloseWithError(cmd.Run()) }()
 	_, err := guard.Put(ctx, lease, r)
 	return err
