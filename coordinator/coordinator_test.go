@@ -726,11 +726,13 @@ func TestLease_ReadsHasAllKeys(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		set, err := c.AcquireAll(t.Context(), []string{"write", "read"}, WithSharedKeys("read"))
 		require.NoError(t, err)
-		reads, err := set.Reads()
-		require.NoError(t, err)
 		shared, _ := set.Token("read")
 		exclusive, _ := set.Token("write")
-		require.Equal(t, []token.Write{{Resource: "read", Token: shared}, {Resource: "write", Token: exclusive}}, reads)
+		for _, lease := range []token.Lease{set, set.IgnoreSharedKeys()} {
+			reads, err := lease.Reads()
+			require.NoError(t, err)
+			require.Equal(t, []token.Write{{Resource: "read", Token: shared}, {Resource: "write", Token: exclusive}}, reads)
+		}
 
 		var guard token.Guard
 		for _, lease := range []*Lease{mustAcquire(t, c, "read", WithShared()), mustAcquire(t, c, "pool", WithPermits(1, 2))} {
@@ -748,15 +750,52 @@ func TestLease_WritesHasOnlyExclusiveKeys(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		set, err := c.AcquireAll(t.Context(), []string{key2, "read", key1}, WithSharedKeys("read"))
 		require.NoError(t, err)
-		writes, err := set.Writes()
+		writes, err := set.IgnoreSharedKeys().Writes()
 		require.NoError(t, err)
 		token1, _ := set.Token(key1)
 		token2, _ := set.Token(key2)
 		require.Equal(t, []token.Write{{Resource: key1, Token: token1}, {Resource: key2, Token: token2}}, writes)
 
-		for _, lease := range []*Lease{nil, mustAcquire(t, c, "read", WithShared()), mustAcquire(t, c, "pool", WithPermits(1, 2))} {
+		readers, err := c.AcquireAll(t.Context(), []string{"read", "read too"}, WithShared())
+		require.NoError(t, err)
+		for _, lease := range []token.Lease{
+			(*Lease)(nil),
+			(*LeaseSet)(nil),
+			(*LeaseSet)(nil).IgnoreSharedKeys(),
+			mustAcquire(t, c, "read", WithShared()),
+			mustAcquire(t, c, "pool", WithPermits(1, 2)),
+			readers,
+			readers.IgnoreSharedKeys(),
+		} {
 			_, err := lease.Writes()
-			require.ErrorIs(t, err, token.ErrInvalid)
+			require.ErrorIs(t, err, token.ErrInvalid, lease)
+			require.NotContains(t, err.Error(), "IgnoreSharedKeys", "that remedy needs an exclusive key")
 		}
+	})
+}
+
+func TestLeaseSet_WritesRefusesSharedKey(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
+		keys := []string{"first", "middle", "third"}
+		for _, shared := range keys {
+			set, err := c.AcquireAll(t.Context(), keys, WithSharedKeys(shared))
+			require.NoError(t, err)
+			once := token.WithIdempotencyKey(set, "once")
+			for _, lease := range []token.Lease{set, once, token.WithFingerprint(once, nil)} {
+				writes, err := lease.Writes()
+				require.ErrorIs(t, err, token.ErrInvalid)
+				require.Empty(t, writes)
+				for _, text := range []string{shared, "exclusively", "one key", "IgnoreSharedKeys"} {
+					require.ErrorContains(t, err, text)
+				}
+			}
+			require.NoError(t, set.Release(t.Context()))
+		}
+
+		set, err := c.AcquireAll(t.Context(), keys, WithSharedKeys())
+		require.NoError(t, err)
+		writes, err := set.Writes()
+		require.NoError(t, err)
+		require.Len(t, writes, len(keys))
 	})
 }

@@ -516,7 +516,9 @@ func ExampleWithShared() {
 	// writer must wait: true
 }
 
-// A copy needs a read lock on its source and a write lock on its target.
+// A copy needs a read lock on its source and a write lock on its target. Guards refuse to write
+// under a set with a shared key. A copy of what one Read has returned stays right if the source
+// changes later, so it may use IgnoreSharedKeys. Other writes must lock both keys exclusively.
 func ExampleWithSharedKeys() {
 	ctx := context.Background()
 	c, cleanup := openTemp(ctx)
@@ -535,9 +537,31 @@ func ExampleWithSharedKeys() {
 		}
 		fmt.Println(key, info.Holder.Access)
 	}
+
+	var guard token.Guard
+	source := "text"
+	var seen, target string
+	err = guard.Read(set, func() error {
+		seen = source
+		return nil
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	store := func() error {
+		target = seen
+		return nil
+	}
+	fmt.Println("the set is refused:", errors.Is(guard.Do(set, store), token.ErrInvalid))
+	if err := guard.Do(set.IgnoreSharedKeys(), store); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("copied:", target)
 	// Output:
 	// source shared
 	// target exclusive
+	// the set is refused: true
+	// copied: text
 }
 
 // Jobs share a pool of 8 GPUs.

@@ -32,6 +32,7 @@ func TestFormat_PrintsNoSharedState(t *testing.T) {
 		leaseText := fmt.Sprintf(`lease on "a" with token %v`, lease.Token())
 		tokenB, _ := set.Token("b")
 		tokenC, _ := set.Token("c")
+		setText := fmt.Sprintf(`lease on "b" with token %v, "c" with token %v`, tokenB, tokenC)
 		for _, test := range []struct {
 			value any
 			want  string
@@ -39,7 +40,8 @@ func TestFormat_PrintsNoSharedState(t *testing.T) {
 			{c, "coordinator of node-1"},
 			{lease, leaseText},
 			{lease.Context(), "context of " + leaseText},
-			{set, fmt.Sprintf(`lease on "b" with token %v, "c" with token %v`, tokenB, tokenC)},
+			{set, setText},
+			{set.IgnoreSharedKeys(), setText},
 			{election.New(c, "a"), `election for "a"`},
 			{cluster, "node 1 running"},
 			{cluster.Node(1), "node 1"},
@@ -78,6 +80,7 @@ func TestLogValue_JSON(t *testing.T) {
 		leaseJSON := fmt.Sprintf(`{"key":"a","token":"%v"}`, lease.Token())
 		tokenB, _ := set.Token("b")
 		tokenC, _ := set.Token("c")
+		setJSON := fmt.Sprintf(`{"keys":["b","c"],"tokens":["%v","%v"]}`, tokenB, tokenC)
 		for _, test := range []struct {
 			value any
 			want  string
@@ -86,7 +89,8 @@ func TestLogValue_JSON(t *testing.T) {
 			{lease, leaseJSON},
 			{token.WithIdempotencyKey(lease, "once"), leaseJSON},
 			{token.WithFingerprint(lease, nil), leaseJSON},
-			{set, fmt.Sprintf(`{"keys":["b","c"],"tokens":["%v","%v"]}`, tokenB, tokenC)},
+			{set, setJSON},
+			{set.IgnoreSharedKeys(), setJSON},
 			{(*coordinator.Coordinator)(nil), `"<nil>"`},
 			{(*coordinator.Lease)(nil), "null"},
 			{(*coordinator.LeaseSet)(nil), "null"},
@@ -100,11 +104,11 @@ func TestLogValue_JSON(t *testing.T) {
 	})
 }
 
-// acquireLeaseAndSet returns a lease on the key a, and a set of the keys b and c.
+// acquireLeaseAndSet returns a lease on the key a, and a set of the keys b and c, where b is shared.
 func acquireLeaseAndSet(t *testing.T, c *coordinator.Coordinator) (*coordinator.Lease, *coordinator.LeaseSet) {
 	lease, err := c.Acquire(t.Context(), "a")
 	require.NoError(t, err)
-	set, err := c.AcquireAll(t.Context(), []string{"c", "b"})
+	set, err := c.AcquireAll(t.Context(), []string{"c", "b"}, coordinator.WithSharedKeys("b"))
 	require.NoError(t, err)
 	return lease, set
 }

@@ -247,8 +247,42 @@ func (s *LeaseSet) Keys() []string { return slices.Clone(s.l.s.keys) }
 // that protects it.
 func (s *LeaseSet) Token(key string) (token.Token, bool) { return s.l.s.token(key) }
 
-// Writes is like [Lease.Writes] for each exclusive key. It fails if there is none.
-func (s *LeaseSet) Writes() ([]token.Write, error) { return s.lease().Writes() }
+// Writes is like [Lease.Writes] for each key. It returns [token.ErrInvalid] if any key is shared,
+// so guards refuse to write or Accept under such a set. See [LeaseSet.IgnoreSharedKeys].
+func (s *LeaseSet) Writes() ([]token.Write, error) {
+	writes, err := s.lease().Writes()
+	if err != nil {
+		return nil, err
+	}
+	for _, key := range s.l.s.keys {
+		if s.l.s.modes.access(key).Mode == ModeShared {
+			return nil, fmt.Errorf("%w: the set's key %q is shared, so its data can change before this write commits: "+
+				"if the write stays right after the data of any shared key has changed, pass set.IgnoreSharedKeys(); "+
+				"otherwise lock the keys exclusively, or for objects and HTTP, use one key for all the data",
+				token.ErrInvalid, truncate(key))
+		}
+	}
+	return writes, nil
+}
+
+// IgnoreSharedKeys returns a lease under which a guard writes, and fences only the exclusive keys
+// of s. The set must have one. A guard's Read still checks every key, and no lock changes.
+//
+// Use it only if the write stays right after the data of the shared keys has changed, as when it
+// stores what one Read has returned. Other writes can go wrong:
+//
+//  1. A backup holds a repository shared and a snapshot exclusively, and pauses until it loses both.
+//  2. A cleaner locks the repository, and deletes a block. That raises only the repository's fence.
+//  3. The backup resumes, and commits a snapshot that refers to the block.
+//
+// For such a write, lock both keys exclusively. That helps only if one guard fences both at once,
+// as those of sqlfence and package token do. For objects and HTTP, use one key for both.
+func (s *LeaseSet) IgnoreSharedKeys() token.Lease { return sharedKeysIgnored{s} }
+
+// sharedKeysIgnored differs from its set only in Writes, so it also reads and prints as the set does.
+type sharedKeysIgnored struct{ *LeaseSet }
+
+func (s sharedKeysIgnored) Writes() ([]token.Write, error) { return s.lease().Writes() }
 
 // Reads is like [Lease.Reads] for each key.
 func (s *LeaseSet) Reads() ([]token.Write, error) { return s.lease().Reads() }

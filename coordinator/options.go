@@ -79,7 +79,8 @@ func WithSingleHolder() AcquireOption { return func(o *acquireOptions) { o.exclu
 func WithElection() AcquireOption { return func(o *acquireOptions) { o.election = true } }
 
 // WithSharedKeys is like [WithShared] for some keys of a multi-key request. The other keys
-// are locked exclusively. Each of keys must be part of the request.
+// are locked exclusively. Each of keys must be part of the request. A shared key fences no write,
+// so guards refuse to write or Accept under such a set; see [LeaseSet.IgnoreSharedKeys].
 func WithSharedKeys(keys ...string) AcquireOption {
 	keys = bridge.CloneStrings(keys)
 	return func(o *acquireOptions) { o.sharedKeys = append(o.sharedKeys, keys...) }

@@ -61,7 +61,8 @@
 //  11. A read under a shared lease is checked against the fence, atomically with
 //     the read, and does not raise it. Concurrent readers have different tokens
 //     and would otherwise reject each other. For the same reason, the tokens of
-//     shared leases and semaphores must not be used to write.
+//     shared leases and semaphores must not be used to write. Guards also refuse a
+//     write under a set with a shared key, because that key would not fence it.
 //  12. A guard cannot tell whether a token was issued. One that is too high makes
 //     the tokens of all holders stale, until a [Reset] repairs the fence.
 //  13. A guard may prune a fence only after it has raised its floor to at least that

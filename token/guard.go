@@ -39,7 +39,8 @@ func (g *Guard) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "token.Guard"
 // or write of one of those resources is running.
 //
 // It returns a [*StaleError] if a token is below its fence. It returns [ErrInvalid] if lease is
-// invalid, is shared or of a semaphore, or has an idempotency key. On error no fence is changed.
+// invalid, is of a semaphore, or has a shared key or an idempotency key. On error no fence is
+// changed.
 //
 // Accept does not protect a write made after it returns, because a newer holder
 // may write in between. Use [Guard.Do] for writes.
@@ -49,7 +50,7 @@ func (g *Guard) Accept(lease Lease) error {
 
 // Do atomically raises the fences of lease and calls write, returning its error. If [Guard.Accept]
 // would reject the lease, Do returns that error without calling write. It returns [ErrInvalid] if
-// write is nil. The shared keys of a lease set are not checked.
+// write is nil.
 //
 // Calls for the same resource are serialized, so write deadlocks if it calls any method other than
 // Highest for that resource. To write several resources, pass a lease set instead of nesting calls.

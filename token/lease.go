@@ -11,8 +11,9 @@ import (
 // A Lease is a lock whose keys name the resources that it protects. Guards take one.
 // *coordinator.Lease and *coordinator.LeaseSet implement it, and so does [Write].
 type Lease interface {
-	// Writes returns a Write for each key that is locked exclusively, sorted by key. Its Resource
-	// is the key. If there is none, the error wraps [ErrInvalid].
+	// Writes returns a Write for each key that fences a write, sorted by key. Its Resource is the
+	// key. The error wraps [ErrInvalid] if the lease is shared or of a semaphore. A set counts as
+	// shared if any of its keys is, unless the caller passes the result of its IgnoreSharedKeys.
 	Writes() ([]Write, error)
 	// Reads is like Writes for every key, in whatever mode it is locked.
 	Reads() ([]Write, error)
@@ -107,7 +108,7 @@ func retained(lease Lease) Lease {
 }
 
 // WritesOf returns the writes of lease. It is a building block for guards. The error wraps
-// [ErrInvalid] if lease is nil or has no exclusive key, or if the writes are invalid or not sorted.
+// [ErrInvalid] if lease is nil or cannot fence a write, or if the writes are invalid or not sorted.
 func WritesOf(lease Lease) ([]Write, error) { return validated(lease, Lease.Writes) }
 
 // ReadsOf is like [WritesOf] for the reads of lease, which may be shared. It also refuses an

@@ -238,8 +238,8 @@ func (g *Guard) Wrap(next http.Handler) http.Handler {
 // pass a [token.Write] with that name. Otherwise Accept raises a fence that no request checks.
 //
 // It returns a [*token.StaleError] for a stale token, and [token.ErrInvalid] if lease is invalid,
-// is shared or of a semaphore, has several exclusive keys, has an idempotency key or is rejected by
-// [Config.Verify]. If ctx is canceled, the error wraps [context.Canceled]. Other errors wrap
+// is of a semaphore, has a shared key, several keys to fence or an idempotency key, or is rejected
+// by [Config.Verify]. If ctx is canceled, the error wraps [context.Canceled]. Other errors wrap
 // [ErrUnavailable] and their cause. After a cancellation or a store error, the fence may have been
 // raised.
 func (g *Guard) Accept(ctx context.Context, lease token.Lease) error {

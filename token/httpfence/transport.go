@@ -157,7 +157,7 @@ func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
 // shared reports whether the key of the lease can have other holders.
 func (t *Transport) shared() bool {
 	if lease, ok := t.Lease.(token.Lease); ok && !t.Shared {
-		_, err := lease.Writes() // fails only if the lease has no exclusive key
+		_, err := lease.Writes() // fails if a key is not locked exclusively
 		return err != nil
 	}
 	return t.Shared

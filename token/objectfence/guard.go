@@ -44,8 +44,8 @@ type Config struct {
 // until their context is done.
 //
 // The key of a [token.Lease] names the resource. If you have only a token, pass a [token.Write]. A
-// write returns [token.ErrInvalid] if the lease is shared or of a semaphore. So does any call that
-// would cover several keys of a lease set, because a store swaps one object at a time. A
+// write returns [token.ErrInvalid] if the lease has a shared key or is of a semaphore. So does any
+// call that would cover several keys of a lease set, because a store swaps one object at a time. A
 // call for each key is possible, but those calls are not atomic together. A pointer has no room for
 // a [token.Fingerprint], so a write with one is invalid too.
 //

@@ -16,8 +16,8 @@ import (
 // that opens a second one during its first therefore blocks itself. To run several transactions of
 // one lease at once, use [Guard.DoConcurrent].
 //
-// For a LeaseSet, Fence checks each exclusive key. Keys must be UTF-8 without zero bytes. If you
-// have only a token, pass a [token.Write]. The tables come from [Migrate].
+// For a LeaseSet, Fence checks each key, and refuses a shared one. Keys must be UTF-8 without zero
+// bytes. If you have only a token, pass a [token.Write]. The tables come from [Migrate].
 //
 // Call Fence before reading, and do not use tx in another goroutine meanwhile. At read committed,
 // earlier reads may miss the previous holder's last write. At repeatable read, a fenced write that
@@ -35,8 +35,8 @@ import (
 // On any error, Fence rolls back all of tx, including writes made before the call
 // or outside a savepoint, so a later Commit fails. It returns:
 //   - a [*token.StaleError] if the token is below the fence;
-//   - [token.ErrInvalid] if lease is shared, of a semaphore or has an idempotency key, or another
-//     argument is invalid;
+//   - [token.ErrInvalid] if lease is of a semaphore or has a shared key or an idempotency key, or
+//     if another argument is invalid;
 //   - a conflict, which [Dialect.Retryable] recognizes;
 //   - [ErrCorrupt], [ErrTxDone] or [ErrUnsupportedServer];
 //   - an error from the database or ctx (including its cause).

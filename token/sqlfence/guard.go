@@ -158,7 +158,8 @@ func (g *Guard[Tx]) Format(f fmt.State, _ rune) { _, _ = fmt.Fprint(f, "sqlfence
 //   - a [*token.StaleError] if the token is below the fence;
 //   - [token.ErrIdempotencyKeyReused] if a receipt is that of a write with other exclusive keys or
 //     another fingerprint, even if the token is stale;
-//   - [token.ErrInvalid] if lease is shared or of a semaphore, or another argument is invalid;
+//   - [token.ErrInvalid] if lease has a shared key or is of a semaphore, or if another argument is
+//     invalid;
 //   - [token.ErrUnknownOutcome] if the result of the commit is unknown;
 //   - [ErrContended], [ErrCorrupt], [ErrSchema], [ErrTxDone], [ErrUnsupportedServer] or
 //     [ErrWrongTables].
