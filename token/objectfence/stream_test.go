@@ -103,6 +103,52 @@ func TestPut_OnlyCommitEmptiesBuffer(t *testing.T) {
 	require.Equal(t, "repair", body.String(), "after a replay")
 }
 
+// A caller passes a buffer again after its commit. Only a retry with the idempotency key is a replay.
+func TestPut_RefusesBufferThatItEmptied(t *testing.T) {
+	ctx := t.Context()
+	g := newGuard(t, newMemStore())
+	body := bytes.NewBufferString("content")
+	_, err := g.Put(ctx, keyed(5, 0), body)
+	require.NoError(t, err)
+
+	retry := token.Write{Resource: "r", Token: 6}
+	for range 2 { // a refusal must not reset the buffer
+		_, err = g.Put(ctx, retry, body)
+		require.ErrorIs(t, err, token.ErrInvalid)
+		require.ErrorContains(t, err, "fill the buffer in each attempt")
+		require.Equal(t, "content", contentOf(t, g, "r"))
+	}
+	receipt, err := g.Put(ctx, keyed(6, 0), body)
+	require.NoError(t, err)
+	require.True(t, receipt.Replayed)
+
+	body.WriteString("refilled")
+	_, err = g.Put(ctx, retry, body)
+	require.NoError(t, err)
+	require.Equal(t, "refilled", contentOf(t, g, "r"))
+}
+
+func TestPut_AcceptsEmptyBuffer(t *testing.T) {
+	ctx := t.Context()
+	g := newGuard(t, newMemStore())
+	w := token.Write{Resource: "r", Token: 5}
+	reused := new(bytes.Buffer)
+	for name, empty := range map[string]*bytes.Buffer{
+		"new":          new(bytes.Buffer),
+		"preallocated": bytes.NewBuffer(make([]byte, 0, 64)),
+		"reset":        reused,
+	} {
+		reused.WriteString("content")
+		_, err := g.Put(ctx, w, reused)
+		require.NoError(t, err, name)
+		reused.Reset()
+
+		_, err = g.Put(ctx, w, empty)
+		require.NoError(t, err, name)
+		require.Empty(t, contentOf(t, g, "r"), name)
+	}
+}
+
 // A decoder can return fewer bytes than it has read from the file that it embeds.
 func TestPut_AcceptsDecoderInMultiReader(t *testing.T) {
 	g := newGuard(t, newMemStore())
