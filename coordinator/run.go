@@ -18,11 +18,11 @@ const signalHandoverWait = 5 * time.Minute
 // [os/signal.NotifyContext] does.
 //
 // When ctx ends, work's context is canceled, Ready fails, and a member begins to hand over to a
-// spare. Run waits for work without a time limit, and locks keep working meanwhile. A step that
-// should finish can use [Lease.Context], as [Coordinator.Do] describes. A loop must keep watching
-// work's context, or Run never returns. The handover does not wait for work, so it completes even
-// if a step outlasts the supervisor's grace period.
-// [Coordinator.Shutdown] says when a member needs no handover.
+// spare. Run waits for work without a time limit. Locks keep working meanwhile, provided that a
+// quorum of the members keeps running. A step that should finish can use [Lease.Context], as
+// [Coordinator.Do] describes. A loop must keep watching work's context, or Run never returns. The
+// handover does not wait for work, so it completes even if a step outlasts the supervisor's grace
+// period. [Coordinator.Shutdown] says when a member needs no handover.
 //
 // A fatal error, Shutdown and Close also cancel work's context, with [ErrClosed] as the cause.
 //

@@ -32,9 +32,10 @@ import (
 // gracefully when work returns. ctx should end when the process receives a termination signal.
 //
 // When ctx ends, the member begins to hand over to a spare, and work's context is canceled. Locks
-// keep working until work returns. A step that should finish can use [coordinator.Lease.Context],
-// but a loop must keep watching work's context. A fatal error also cancels that context, fails
-// Coordinator.Live, and is returned. After a normal stop, Run returns nil.
+// keep working until work returns, provided that a quorum of the members keeps running. A step that
+// should finish can use [coordinator.Lease.Context], but a loop must keep watching work's context.
+// A fatal error also cancels that context, fails Coordinator.Live, and is returned. After a normal
+// stop, Run returns nil.
 //
 // If Open fails, Run returns its error without calling work. [coordinator.Coordinator.Run] has the
 // other details, and does the same for a client or the result of [OpenOrConnect].

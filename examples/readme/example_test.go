@@ -49,7 +49,7 @@ func readmeMerge(ctx context.Context, c locker, guard fencer, db *sql.DB, mergeA
 			_, err := tx.ExecContext(ctx, `UPDATE album SET file = $1 WHERE owner IN ('tom', 'ann')`, file)
 			return err
 		})
-	}, coordinator.WithWaitTimeout(5*time.Second), coordinator.WithMaxHold(time.Hour))
+	}, coordinator.WithWaitTimeout(30*time.Minute), coordinator.WithMaxHold(time.Hour))
 }
 
 func readmeReport(ctx context.Context, c *coordinator.Coordinator, guard fencer, render func(context.Context) string) error {

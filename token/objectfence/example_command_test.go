@@ -35,8 +35,8 @@ func ExampleGuard_Put_command() {
 }
 
 func putOutput(ctx context.Context, guard *objectfence.Guard, lease token.Lease, name string, args ...string) error {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel() // kills the command after a replay or an error
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute) // longer than the command and its upload
+	defer cancel()                                          // kills the command after a replay or an error
 	r, w := io.Pipe()
 	context.AfterFunc(ctx, func() { w.CloseWithError(ctx.Err()) }) // unblocks both ends
 	cmd := exec.CommandContext(ctx, name, args...)
