@@ -104,7 +104,7 @@ func TestLogValue_JSON(t *testing.T) {
 	})
 }
 
-// acquireLeaseAndSet returns a lease on the key a, and a set of the keys b and c, where b is shared.
+// acquireLeaseAndSet returns a lease on the key a, and a set of c and the shared key b.
 func acquireLeaseAndSet(t *testing.T, c *coordinator.Coordinator) (*coordinator.Lease, *coordinator.LeaseSet) {
 	lease, err := c.Acquire(t.Context(), "a")
 	require.NoError(t, err)

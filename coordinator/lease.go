@@ -271,7 +271,7 @@ func (s *LeaseSet) Writes() ([]token.Write, error) {
 // Use it only if the write stays right after the data of the shared keys has changed, as when it
 // stores what one Read has returned. Other writes can go wrong:
 //
-//  1. A backup holds a repository shared and a snapshot exclusively, and pauses until it loses both.
+//  1. A backup holds a repository shared and a snapshot exclusively. It pauses, and loses both.
 //  2. A cleaner locks the repository, and deletes a block. That raises only the repository's fence.
 //  3. The backup resumes, and commits a snapshot that refers to the block.
 //
@@ -279,7 +279,7 @@ func (s *LeaseSet) Writes() ([]token.Write, error) {
 // as those of sqlfence and package token do. For objects and HTTP, use one key for both.
 func (s *LeaseSet) IgnoreSharedKeys() token.Lease { return sharedKeysIgnored{s} }
 
-// sharedKeysIgnored differs from its set only in Writes, so it also reads and prints as the set does.
+// sharedKeysIgnored differs from its set only in Writes, so it reads and prints as the set does.
 type sharedKeysIgnored struct{ *LeaseSet }
 
 func (s sharedKeysIgnored) Writes() ([]token.Write, error) { return s.lease().Writes() }

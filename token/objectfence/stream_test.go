@@ -103,7 +103,7 @@ func TestPut_OnlyCommitEmptiesBuffer(t *testing.T) {
 	require.Equal(t, "repair", body.String(), "after a replay")
 }
 
-// A caller passes a buffer again after its commit. Only a retry with the idempotency key is a replay.
+// A caller passes a buffer again after its commit. Without the idempotency key, that is no replay.
 func TestPut_RefusesBufferThatItEmptied(t *testing.T) {
 	ctx := t.Context()
 	g := newGuard(t, newMemStore())
