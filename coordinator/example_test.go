@@ -517,8 +517,8 @@ func ExampleWithShared() {
 }
 
 // A copy needs a read lock on its source and a write lock on its target. Guards refuse to write
-// under a set with a shared key. A copy of what one Read has returned stays right if the source
-// changes later, so it may use IgnoreSharedKeys. Other writes must lock both keys exclusively.
+// under a set with a shared key. A copy of what one Read has returned is still correct after the
+// source has changed, so it may use IgnoreSharedKeys. See that method for other writes.
 func ExampleWithSharedKeys() {
 	ctx := context.Background()
 	c, cleanup := openTemp(ctx)

@@ -244,7 +244,8 @@ func (s *LeaseSet) Keys() []string { return slices.Clone(s.l.s.keys) }
 
 // Token returns the fencing token for key and reports whether key is in the set.
 // Each group has its own token counter, so give each resource the token of the key
-// that protects it.
+// that protects it. A guard that gets only a token cannot refuse a set with a shared key, so choose
+// as [LeaseSet.IgnoreSharedKeys] describes.
 func (s *LeaseSet) Token(key string) (token.Token, bool) { return s.l.s.token(key) }
 
 // Writes is like [Lease.Writes] for each key. It returns [token.ErrInvalid] if any key is shared,
@@ -257,8 +258,9 @@ func (s *LeaseSet) Writes() ([]token.Write, error) {
 	for _, key := range s.l.s.keys {
 		if s.l.s.modes.access(key).Mode == ModeShared {
 			return nil, fmt.Errorf("%w: the set's key %q is shared, so its data can change before this write commits: "+
-				"if the write stays right after the data of any shared key has changed, pass set.IgnoreSharedKeys(); "+
-				"otherwise lock the keys exclusively, or for objects and HTTP, use one key for all the data",
+				"if the write is still correct after the data of any shared key has changed, pass set.IgnoreSharedKeys(); "+
+				"otherwise lock the keys exclusively, and fence them all with one guard before you read; "+
+				"for objects and HTTP, that needs one resource under one key",
 				token.ErrInvalid, truncate(key))
 		}
 	}
@@ -266,17 +268,18 @@ func (s *LeaseSet) Writes() ([]token.Write, error) {
 }
 
 // IgnoreSharedKeys returns a lease under which a guard writes, and fences only the exclusive keys
-// of s. The set must have one. A guard's Read still checks every key, and no lock changes.
+// of s. The set must have one. The result's Reads still has every key, and no lock changes.
 //
-// Use it only if the write stays right after the data of the shared keys has changed, as when it
-// stores what one Read has returned. Other writes can go wrong:
+// Use it only if the write is still correct after the data of the shared keys has changed, as when
+// it stores what one Read has returned. Other writes can go wrong:
 //
 //  1. A backup holds a repository shared and a snapshot exclusively. It pauses, and loses both.
 //  2. A cleaner locks the repository, and deletes a block. That raises only the repository's fence.
 //  3. The backup resumes, and commits a snapshot that refers to the block.
 //
-// For such a write, lock both keys exclusively. That helps only if one guard fences both at once,
-// as those of sqlfence and package token do. For objects and HTTP, use one key for both.
+// For such a write, lock both keys exclusively, and call the guard's Accept before you read. That
+// helps only if one guard fences both at once, as those of sqlfence and package token do. For
+// objects and HTTP, keep both in one resource, under one key.
 func (s *LeaseSet) IgnoreSharedKeys() token.Lease { return sharedKeysIgnored{s} }
 
 // sharedKeysIgnored differs from its set only in Writes, so it reads and prints as the set does.

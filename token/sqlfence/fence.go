@@ -16,8 +16,9 @@ import (
 // that opens a second one during its first therefore blocks itself. To run several transactions of
 // one lease at once, use [Guard.DoConcurrent].
 //
-// For a LeaseSet, Fence checks each key, and refuses a shared one. Keys must be UTF-8 without zero
-// bytes. If you have only a token, pass a [token.Write]. The tables come from [Migrate].
+// Fence checks each key of a LeaseSet, and refuses a set with a shared key; see [token.Lease]. Keys
+// must be UTF-8 without zero bytes. If you have only a token, pass a [token.Write]. The tables come
+// from [Migrate].
 //
 // Call Fence before reading, and do not use tx in another goroutine meanwhile. At read committed,
 // earlier reads may miss the previous holder's last write. At repeatable read, a fenced write that
