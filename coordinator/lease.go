@@ -268,7 +268,7 @@ func (s *LeaseSet) Writes() ([]token.Write, error) {
 }
 
 // IgnoreSharedKeys returns a lease under which a guard writes, and fences only the exclusive keys
-// of s. The set must have one. The result's Reads still has every key, and no lock changes.
+// of s. The set must have one. No lock changes, and a guard's Read does not ignore the shared keys.
 //
 // Use it only if the write is still correct after the data of the shared keys has changed, as when
 // it stores what one Read has returned. Other writes can go wrong:
