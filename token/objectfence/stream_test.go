@@ -115,7 +115,7 @@ func TestPut_RefusesBufferThatItEmptied(t *testing.T) {
 	for range 2 { // a refusal must not reset the buffer
 		_, err = g.Put(ctx, retry, body)
 		require.ErrorIs(t, err, token.ErrInvalid)
-		require.ErrorContains(t, err, "fill the buffer in each attempt")
+		require.ErrorContains(t, err, "reset and fill the buffer in each attempt")
 		require.Equal(t, "content", contentOf(t, g, "r"))
 	}
 	receipt, err := g.Put(ctx, keyed(6, 0), body)
@@ -246,6 +246,53 @@ func TestPut_KeyRecordedDuringUpload(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, receipt.Replayed)
 	require.Equal(t, "other", contentOf(t, g, "r"))
+}
+
+// Another holder commits the same operation, and then the upload fails.
+func TestPut_FailedUploadReplaysReceipt(t *testing.T) {
+	const own = 5
+	for name, other := range map[string]token.Token{"earlier holder": own - 1, "same holder": own, "later holder": own + 1} {
+		t.Run(name, func(t *testing.T) {
+			store := newMemStore()
+			var want token.Receipt
+			g := newGuard(t, &hookStore{Store: store, afterUpload: func() (err error) {
+				want, err = newGuard(t, store).Put(t.Context(), keyed(other, 0), strings.NewReader("other"))
+				require.NoError(t, err)
+				return errLost
+			}})
+			body := bytes.NewBufferString("new")
+			receipt, err := g.Put(t.Context(), keyed(own, 0), body)
+			require.NoError(t, err)
+			want.Replayed = true
+			require.Equal(t, want, receipt)
+			require.Equal(t, "new", body.String())
+
+			content, err := g.Current(t.Context(), "r")
+			require.NoError(t, err)
+			require.Equal(t, Content{Body: []byte("other"), Token: max(own, other)}, content)
+		})
+	}
+}
+
+// A later holder writes, and then the upload fails. ErrStale says that the operation was not
+// applied, so Put must not return it if the receipt cannot be read.
+func TestPut_FailedUploadIsStaleOnlyWithoutReceipt(t *testing.T) {
+	w := keyed(5, 0)
+	for _, want := range []error{token.ErrStale, ErrCorrupt} {
+		store := newMemStore()
+		g := newGuard(t, &hookStore{Store: store, afterUpload: func() error {
+			overwrite(t, store, w.Token+1, 1)
+			if want == ErrCorrupt {
+				_, err := store.PutIf(t.Context(), receiptName(w.Resource, w.IdempotencyKey), []byte("damaged"), Absent)
+				require.NoError(t, err)
+			}
+			return errLost
+		}})
+		_, err := g.Put(t.Context(), w, strings.NewReader("new"))
+		require.ErrorIs(t, err, errLost)
+		require.ErrorIs(t, err, want)
+		require.Equal(t, want == token.ErrStale, errors.Is(err, token.ErrStale))
+	}
 }
 
 // largeStore keeps its only version in a file, so that it needs no memory.
