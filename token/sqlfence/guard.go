@@ -278,7 +278,7 @@ func (g *Guard[Tx]) ResetFence(ctx context.Context, r token.Reset) error {
 // and runs again after a conflict.
 //
 // Read returns a [*token.StaleError] if a token is below the fence, the error from fn, or one of
-// the errors of [Guard.Highest].
+// the errors of [Guard.Highest]. On SQLite, it returns [token.ErrInvalid] if fn has changed rows.
 func (g *Guard[Tx]) Read(ctx context.Context, lease token.Lease, fn func(ctx context.Context, tx Tx) error) error {
 	reads, err := token.ReadsOf(lease)
 	if err != nil {
@@ -297,6 +297,9 @@ func (g *Guard[Tx]) Read(ctx context.Context, lease token.Lease, fn func(ctx con
 		defer tx.Rollback(ctx)
 		if err := g.checkFences(ctx, tx, reads); err != nil {
 			return err
+		}
+		if g.dialect == SQLite {
+			return refuseChanges(ctx, tx, func() error { return fn(ctx, native) })
 		}
 		return fn(ctx, native)
 	})

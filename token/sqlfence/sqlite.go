@@ -93,6 +93,27 @@ func (sqlite) alterTable(ctx context.Context, db *sql.DB, statement string) erro
 	return err
 }
 
+// refuseChanges calls read, and fails if that has changed rows. SQLite's drivers do not enforce a
+// read-only transaction, so the rollback would discard the changes without an error. PRAGMA
+// query_only would enforce it, but stays set on the pooled connection if ctx ends first.
+func refuseChanges(ctx context.Context, tx Conn, read func() error) error {
+	const countChanges = `SELECT total_changes()`
+	var before, after int64
+	if _, err := queryRow(ctx, tx, countChanges, nil, &before); err != nil {
+		return fmt.Errorf("sqlfence: count changes: %w", err)
+	}
+	if err := read(); err != nil {
+		return err
+	}
+	// This query fails if ctx has just ended. The read is complete, so it stays a success.
+	_, err := queryRow(ctx, tx, countChanges, nil, &after)
+	if err == nil && after != before {
+		return fmt.Errorf("%w: the function of Read has changed rows, which were not stored: "+
+			"to write, use Do under an exclusive lease; in place of a temporary table, use a WITH clause", token.ErrInvalid)
+	}
+	return nil
+}
+
 // coder is implemented by the errors of modernc.org/sqlite.
 type coder interface{ Code() int }
 

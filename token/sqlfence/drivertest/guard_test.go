@@ -360,3 +360,43 @@ func TestGuard_WithoutReceipt(t *testing.T) {
 		require.EqualValues(t, 3, f.dbState(t).writes)
 	})
 }
+
+func TestRead_RefusesWrite(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		f.db.SetMaxOpenConns(1) // so that each call finds the changes of those before it counted
+		for _, statement := range []string{
+			`UPDATE document SET writes = 7`,
+			`INSERT INTO parent VALUES (1)`,
+			`DELETE FROM document`,
+		} {
+			err := f.guard.Read(t.Context(), document(5), func(ctx context.Context, tx *sql.Tx) error {
+				_, err := tx.ExecContext(ctx, statement)
+				return err
+			})
+			require.Error(t, err, statement)
+			if tgt.dialect == sqlfence.SQLite { // the other databases refuse the statement themselves
+				require.ErrorIs(t, err, token.ErrInvalid, statement)
+			}
+		}
+
+		// The connection still reads and writes.
+		_, err := lists{f}.ReadEntries(t.Context(), "document", 5, func() {})
+		require.NoError(t, err)
+		_, err = f.guard.DoWithReceipt(t.Context(), document(5), f.increment(5))
+		require.NoError(t, err)
+		require.Equal(t, dbState{fence: 5, writes: 1}, f.dbState(t))
+	})
+}
+
+func TestRead_SucceedsIfContextEndsAfterwards(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		ctx, cancel := context.WithCancel(t.Context())
+		err := f.guard.Read(ctx, document(5), func(ctx context.Context, tx *sql.Tx) error {
+			defer cancel()
+			return tx.QueryRowContext(ctx, `SELECT writes FROM document`).Scan(new(int64))
+		})
+		require.NoError(t, err)
+	})
+}
