@@ -154,6 +154,7 @@ type KeyInfo struct {
 	TTL time.Duration
 	// Remaining estimates how long the lease of Holder lasts without another renewal,
 	// ignoring any max hold. For this process's leases it is the remaining validity.
+	// For a revoked lease, it counts down in every process, whether or not the holder renews.
 	// If there is no Holder and Delayed[0] is a detached lock, it estimates how long that lasts.
 	Remaining time.Duration
 
@@ -178,7 +179,7 @@ func (g *group) keyInfo(key string, k protocol.Key) KeyInfo {
 	}
 	if first, ok := k.FirstLease(); ok {
 		remaining := k.Remaining
-		if uint64(first.Lease.Session) == g.sessionID.Load() {
+		if uint64(first.Lease.Session) == g.sessionID.Load() && !first.Revoked {
 			remaining = g.validUntil(first.TTL).Sub(g.c.now())
 		}
 		info.Holder = &info.Holders[0]

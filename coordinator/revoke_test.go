@@ -41,3 +41,26 @@ func TestRevoke_EndDelayWaitsForHolder(t *testing.T) {
 		require.Empty(t, info.Delayed)
 	})
 }
+
+// The holder ignores the revocation, so its session keeps renewing.
+func TestRevoke_RemainingCountsDown(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		const (
+			steps     = 10
+			step      = harness.TTL / steps
+			tolerance = harness.TTL / 100
+		)
+		c, holder := r.setup(t, 1)
+		other := c.AddClient()
+		lease := holder.Acquire(t, "key")
+		require.NoError(t, revoke(t, holder, "key", lease.Token()))
+		end := time.Now().Add(harness.TTL)
+		for range steps {
+			for _, n := range []*harness.Node{holder, other} {
+				remaining := n.Inspect(t, "key").Remaining
+				require.InDelta(t, time.Until(end), remaining, float64(tolerance))
+			}
+			time.Sleep(step)
+		}
+	})
+}

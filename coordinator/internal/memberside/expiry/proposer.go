@@ -387,10 +387,15 @@ func (p *Proposer) Remaining(now clock.Instant, h statemachine.Holder) time.Dura
 		}
 		return 0
 	}
+	remaining := h.TTL
 	if at, ok := p.LastRenewal(h.Lease.Session); ok {
-		return h.TTL - now.Sub(at)
+		remaining -= now.Sub(at)
 	}
-	return h.TTL
+	// The session of a revoked lease may still renew, but that does not extend this timer.
+	if e := p.timers.byTimer[statemachine.Timer{Lease: h.Lease, Token: h.Token, Kind: statemachine.TimerRevoke}]; e != nil {
+		return min(remaining, e.end.Sub(now))
+	}
+	return remaining
 }
 
 // wakeBy moves the next wake-up to at, if that is earlier.
