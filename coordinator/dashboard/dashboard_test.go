@@ -234,7 +234,7 @@ func TestKeyRow_State(t *testing.T) {
 		holders, delayed   holders
 		waiter             coordinator.Access
 		state, explanation string
-		permits            int
+		permits, unlisted  int
 	}{
 		{holders: holders{{}}, state: "held"},
 		{holders: holders{{Request: request(shared)}, {Request: request(shared), Revoked: true}}, state: "revoked"},
@@ -248,15 +248,24 @@ func TestKeyRow_State(t *testing.T) {
 		// These delays do not conflict with the waiter.
 		{delayed: minHold(shared), waiter: shared, state: "reserved", explanation: "multi-key"},
 		{delayed: minHold(permits(3)), waiter: permits(2), state: "reserved", explanation: "multi-key", permits: 3},
+		// Neither do these holders.
+		{holders: holders{{Request: request(shared)}}, waiter: shared, state: "held", explanation: "multi-key"},
+		{holders: holders{{Request: request(shared)}}, unlisted: 1, waiter: shared, state: "held", explanation: "multi-key"},
+		{holders: holders{{Request: request(permits(3))}}, waiter: permits(2), state: "held", explanation: "multi-key", permits: 3},
+		// An unlisted lease may have the permits that the waiter needs.
+		{holders: holders{{Request: request(permits(3))}}, unlisted: 1, waiter: permits(2), state: "held", permits: 3},
+		{delayed: minHold(permits(3)), unlisted: 1, waiter: permits(2), state: "minimum hold", explanation: "minimum hold", permits: 3},
 	} {
 		k := coordinator.KeyInfo{QueueLength: 1, Waiters: []coordinator.Request{{Process: coordinator.Process{Node: 2}, Access: tt.waiter}}}
 		if k.Holders, k.Delayed = tt.holders, tt.delayed; len(k.Holders) > 0 {
 			k.Holder = &k.Holders[0]
 		}
+		k.Unlisted = tt.unlisted
 		row := rowBuilder{}.key(k, noon)
 		require.Equal(t, tt.state, row.State, i)
 		require.Contains(t, row.Explanation, tt.explanation, i)
-		require.Equal(t, row.Held, row.Explanation == "", i)
+		require.Equal(t, tt.explanation == "", row.Explanation == "", i)
+		require.Equal(t, slices.Contains([]string{"held", "revoked", "detached"}, tt.state), row.Held, i)
 		require.Equal(t, tt.permits, row.PermitsUsed, i)
 	}
 }
@@ -266,6 +275,53 @@ func TestKeyRow_UnconfirmedAfterTTL(t *testing.T) {
 	require.Equal(t, "unconfirmed", row.State)
 	require.Equal(t, "unconfirmed", row.LeaseState)
 	require.False(t, row.Held)
+}
+
+func TestKeyRow_RevokedAtZero(t *testing.T) {
+	row := rowBuilder{}.key(coordinator.KeyInfo{Holder: &coordinator.Holder{Revoked: true}, TTL: time.Second}, noon)
+	require.Equal(t, "revoked", row.State)
+	require.Equal(t, "revoked", row.LeaseState)
+	require.True(t, row.Held)
+}
+
+func TestDashboard_TruncatedPermitsSayAtLeast(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const capacity = 50
+		s := newSite(t, 1, Options{})
+		for range capacity {
+			s.hold(1, []coordinator.AcquireOption{coordinator.WithPermits(1, capacity)}, "pool")
+		}
+		for path, want := range map[string]string{
+			"":             ">at least 32 of 50<",
+			"find?q=pool":  ">at least 32 of 50<",
+			"json":         `"unlisted": 18`,
+			"key?key=pool": ">50 of 50<",
+		} {
+			_, _, body := get(s.dashboard, path)
+			require.Contains(t, body, want, path)
+		}
+	})
+
+	// A key's page lists thousands of leases before it omits any.
+	lease := coordinator.Holder{Access: coordinator.Access{Mode: coordinator.ModeSemaphore, Permits: 2, Capacity: 5}}
+	row := rowBuilder{}.key(coordinator.KeyInfo{Holder: &lease, Holders: []coordinator.Holder{lease}, Unlisted: 1}, noon)
+	require.Contains(t, renderPage(t, "key", keyDetails{keyRow: row, InUse: true}), ">at least 2 of 5<")
+}
+
+func TestDashboard_ReaderDoesNotBlockReader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, Options{})
+		written := s.KeyIn(s.Group("read"), "written")
+		s.hold(1, []coordinator.AcquireOption{coordinator.WithShared()}, "read")
+		s.hold(1, nil, written)
+		go func() {
+			_, _ = s.coordinator(1).AcquireAll(t.Context(), []string{"read", written}, coordinator.WithSharedKeys("read"))
+		}()
+		s.awaitView("", func(v overview) bool { return len(v.Queues) == 2 })
+
+		_, _, html := get(s.dashboard, "")
+		require.Regexp(t, `(?s)>read</a>.*needs another key.*>`+regexp.QuoteMeta(written)+`</a>.*class="text wide">node-1<`, section(html, "queues"))
+	})
 }
 
 func TestDashboard_ModesAndStates(t *testing.T) {
@@ -294,7 +350,7 @@ func TestDashboard_ModesAndStates(t *testing.T) {
 			"key?key=read":                 {">held<", ">revoked<"},
 			"key?key=delayed&linearizable": {"before its minimum hold"},
 			"find?prefix=state":            {`data-is="detached"`, ">1 h "},
-			"key?key=state":                {`data-is="detached"`, ">1 h "},
+			"key?key=state":                {`data-is="detached"`, "Oldest detached lock expires in</dt><dd>1 h "},
 			"find?prefix=delayed":          {">minimum hold<"},
 		} {
 			_, _, html := get(s.dashboard, path)

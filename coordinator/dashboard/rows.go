@@ -32,6 +32,7 @@ func (b rowBuilder) key(k coordinator.KeyInfo, at time.Time) keyRow {
 	row.Held = isHeld(&k)
 	row.TTL = seconds(k.TTL)
 	row.Remaining = seconds(k.Remaining)
+	row.Unlisted = k.Unlisted
 	row.LeaseCount = len(k.Holders) + len(k.Delayed) + k.Unlisted
 	row.Waiters = k.QueueLength
 	row.Queue = b.waiterRows(k.Waiters, 1, at)
@@ -39,20 +40,23 @@ func (b rowBuilder) key(k coordinator.KeyInfo, at time.Time) keyRow {
 		row.leaseRow = b.lease(*h, at)
 		row.State = row.LeaseState
 	}
-	for _, h := range slices.Concat(k.Holders, k.Delayed) {
+	leases := slices.Concat(k.Holders, k.Delayed)
+	for _, h := range leases {
 		row.PermitsUsed += h.Access.Permits
 		row.Capacity = max(row.Capacity, h.Access.Capacity) // they differ during a rollout
 		if h.Revoked && (h.Delay == 0 || isDetached(h)) {
 			row.State = "revoked"
 		}
 	}
+	knowsPermits := k.Unlisted == 0 || row.Capacity == 0
 	switch {
-	case row.Held:
-	case len(k.Waiters) > 0 && compatible(k.Waiters[0].Access, k.Delayed, row.PermitsUsed):
+	case len(k.Waiters) > 0 && knowsPermits && compatible(k.Waiters[0].Access, leases, row.PermitsUsed):
 		// The group would have granted this request unless it also needed another key.
-		row.State = "reserved"
 		row.Explanation = fmt.Sprintf("Reserved for a multi-key request of %s that needs another key.", row.Queue[0].Process)
-	case len(k.Delayed) == 0:
+		if !row.Held {
+			row.State = "reserved"
+		}
+	case row.Held, len(k.Delayed) == 0:
 	case k.Delayed[0].Delay == coordinator.DelayMinHold:
 		row.Explanation = fmt.Sprintf("The lease of %s ended before its minimum hold elapsed.", row.Holder)
 	default:

@@ -80,8 +80,11 @@ func isHeld(k *coordinator.KeyInfo) bool {
 	return k.Holder != nil || slices.ContainsFunc(k.Delayed, isDetached)
 }
 
-// isOverdue reports whether the oldest lease on k had no time left when k was read.
-func isOverdue(k *coordinator.KeyInfo) bool { return k.TTL > 0 && k.Remaining == 0 }
+// isOverdue reports whether the oldest lease on k had no time left when k was read. A revoked lease
+// is never overdue, because its time runs out even while its holder renews.
+func isOverdue(k *coordinator.KeyInfo) bool {
+	return k.TTL > 0 && k.Remaining == 0 && !k.Holder.Revoked
+}
 
 // keySeq is the result of Coordinator.List.
 type keySeq = iter.Seq2[coordinator.KeyInfo, error]

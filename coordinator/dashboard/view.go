@@ -213,10 +213,11 @@ type keyRow struct {
 	// revoked, and "reserved" if only a multi-key request blocks the key. See also
 	// stateUnconfirmed.
 	State       string      `json:"key_state"`
-	Explanation string      `json:"explanation,omitempty"` // why a key without a holder is unavailable
+	Explanation string      `json:"explanation,omitempty"` // why the key is unavailable, if no holder is the cause
 	leaseRow                // see oldestLease
 	LeaseCount  int         `json:"lease_count"`            // including delays
 	PermitsUsed int         `json:"permits_used,omitempty"` // by all listed leases and delays
+	Unlisted    int         `json:"unlisted,omitempty"`     // leases that PermitsUsed omits
 	TTL         float64     `json:"ttl_seconds"`
 	Remaining   float64     `json:"remaining_seconds"`
 	Waiters     int         `json:"waiters"`

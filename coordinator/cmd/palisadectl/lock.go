@@ -99,7 +99,7 @@ func newHolderSetView(info coordinator.KeyInfo) holderSetView {
 func (v holderSetView) render(t table, queue []*requestView) {
 	t.row("Holders:", len(v.Holders))
 	if len(v.Delayed) > 0 && v.Delayed[0].Remaining > 0 {
-		t.row("Remaining:", fmt.Sprintf("%gs", v.Delayed[0].Remaining))
+		t.row("Remaining:", fmt.Sprintf("%gs (oldest detached lock)", v.Delayed[0].Remaining))
 	}
 	if v.Unlisted > 0 {
 		t.row("Not listed:", v.Unlisted)

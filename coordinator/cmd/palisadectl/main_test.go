@@ -249,7 +249,7 @@ func TestLock_Detached(t *testing.T) {
 	expect(t, "lock acquire k --for 10m --try", exitNotAcquired, fence)
 	expect(t, "lock list", 0, `detached .* `+fence+` .* \d{3}s `)
 	expect(t, "lock extend --for 1h "+handle, 0)
-	expect(t, "lock inspect k", 0, `Remaining: +\d{4}s`)
+	expect(t, "lock inspect k", 0, `Remaining: +\d{4}s \(oldest detached lock\)`)
 	expect(t, "lock release k", exitUsage, "malformed")
 
 	root := new(cli).rootCommand()
