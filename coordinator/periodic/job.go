@@ -23,8 +23,10 @@ type Period struct{ From, To time.Time }
 // TRUNCATE, which commits. If a save ends its transaction and leaves a period partly saved, the job
 // stops until you correct its row.
 //
-// Nothing is saved once ctx has ended, even if Work returns no error, because the results may then
-// be incomplete.
+// ctx ends once the period is saved, or the work or the save has failed or panicked. So
+// [context.AfterFunc] can release what the save needs, such as other keys. ctx ends earlier only if
+// the job's lease is lost or the job is stopped; see [Job.FinishOnStop]. Nothing is saved then,
+// even if Work returns no error, because the results may be incomplete.
 type Work[Tx any] func(ctx context.Context, p Period) (save func(context.Context, Tx) error, err error)
 
 // A Job describes a series of periods. It must set either Start or StartWhenCreated.

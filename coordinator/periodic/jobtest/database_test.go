@@ -42,6 +42,7 @@ func pastDays(name string, days int) periodic.Job {
 
 // A jobRun runs a job in several goroutines, each with a Runner of its own.
 type jobRun struct {
+	c    *coordinator.Coordinator
 	logs testutil.Buffer
 	stop func()
 }
@@ -60,13 +61,23 @@ func startJob[Tx any](t *testing.T, guard *sqlfence.Guard[Tx], job periodic.Job,
 }
 
 func startWork[Tx any](t *testing.T, guard *sqlfence.Guard[Tx], job periodic.Job, runners int, work periodic.Work[Tx]) *jobRun {
+	r := newJobRun(t)
+	r.start(t, guard, job, runners, work)
+	return r
+}
+
+func newJobRun(t *testing.T) *jobRun {
 	r := new(jobRun)
 	logged := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Logger = slog.New(slog.NewJSONHandler(&r.logs, nil)) })
-	c := locktest.New(t, 1, logged).Node(1).Coordinator()
+	r.c = locktest.New(t, 1, logged).Node(1).Coordinator()
+	return r
+}
+
+func (r *jobRun) start[Tx any](t *testing.T, guard *sqlfence.Guard[Tx], job periodic.Job, runners int, work periodic.Work[Tx]) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	for range runners {
-		runner, err := periodic.New(c, guard, periodic.Config{})
+		runner, err := periodic.New(r.c, guard, periodic.Config{})
 		require.NoError(t, err)
 		running.Go(func() { assert.ErrorIs(t, runner.Run(ctx, job, work), context.Canceled) })
 	}
@@ -75,7 +86,6 @@ func startWork[Tx any](t *testing.T, guard *sqlfence.Guard[Tx], job periodic.Job
 		running.Wait()
 	}
 	t.Cleanup(r.stop)
-	return r
 }
 
 // awaitDays waits until as many days are saved as want has, and checks their order.

@@ -4,12 +4,14 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -139,6 +141,39 @@ func TestPeriodic_FailureIsRetriedWithBackoff(t *testing.T) {
 				require.Zero(b, b.overdue(p))
 			})
 		})
+	}
+}
+
+func TestPeriodic_WorkContextEndsAfterSave(t *testing.T) {
+	fail := func(context.Context, *jobProcess) error { return errors.New("a bug") }
+	panics := func(context.Context, *jobProcess) error { panic("a bug") }
+	for name, outcome := range map[string]steps{
+		"saved":       {},
+		"work fails":  {work: fail},
+		"save fails":  {save: fail},
+		"work panics": {work: panics},
+		"save panics": {save: panics},
+	} {
+		for _, finishOnStop := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s/FinishOnStop=%t", name, finishOnStop), func(t *testing.T) {
+				runBillingTest(t, func(b *billingTest) {
+					b.job.FinishOnStop = finishOnStop
+					var ended atomic.Bool
+					work := func(ctx context.Context, p *jobProcess) error {
+						context.AfterFunc(ctx, func() { ended.Store(true) })
+						return outcome.work.run(ctx, p)
+					}
+					save := func(ctx context.Context, p *jobProcess) error {
+						time.Sleep(second)
+						assert.False(b, ended.Load(), "during the save")
+						return outcome.save.run(ctx, p)
+					}
+					b.startProcess(steps{work: once(work), save: once(save)})
+					b.sleepUntil(minute + 2*second) // before any retry
+					require.True(b, ended.Load())
+				})
+			})
+		}
 	}
 }
 
