@@ -96,9 +96,10 @@ func WithSecret(secret string) DetachOption {
 // Detach blocks for two commits. In an outage it waits until ctx is done or the lease ends. The
 // error wraps the context's error, [ErrInvalid], [ErrPermissionDenied], [ErrLimitExceeded],
 // [ErrUnavailable], [ErrClosed], [ErrLeaseLost] or [ErrReleased]. After an error, a lease that has
-// not ended is still held: call Detach again, or Release. If the outcome is [OutcomeUnknown] and
-// the lease is lost before that release commits, it may become a detached lock nevertheless. Detach
-// then returns the handle with the error, so that the caller can release that lock.
+// not ended is still held: call Detach again, or Release. If the outcome is [OutcomeUnknown], the
+// lease may become a detached lock nevertheless: if it is lost before that release commits, or is
+// released after a panic in Do or [Lease.MarkInterrupted]. With that outcome, Detach returns the
+// handle with the error, so that the caller can release that lock.
 func (l *Lease) Detach(ctx context.Context, d time.Duration, opts ...DetachOption) (Handle, error) {
 	const op = "Detach"
 	if l == nil {

@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/signal"
 	"slices"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -517,8 +516,8 @@ func ExampleWithShared() {
 }
 
 // A copy needs a read lock on its source and a write lock on its target. Guards refuse to write
-// under a set with a shared key. A copy of what one Read has returned is still correct after the
-// source has changed, so it may use IgnoreSharedKeys. See that method for other writes.
+// under a set with a shared key. This copy is allowed to be outdated, and does not read its target,
+// so it may use IgnoreSharedKeys. See that method for other writes.
 func ExampleWithSharedKeys() {
 	ctx := context.Background()
 	c, cleanup := openTemp(ctx)
@@ -888,7 +887,7 @@ func ExampleCoordinator_Inspect_verifyToken() {
 
 	var cfg httpfence.Config
 	cfg.Verify = func(ctx context.Context, w token.Write) error {
-		key := strings.TrimPrefix(w.Resource, "/") // the key "documents/7" guards the path "/documents/7"
+		key := w.Resource // the lock key is the resource's name, such as "/documents/7"
 		info, err := locks.Inspect(ctx, key)
 		if err != nil {
 			return err

@@ -270,8 +270,9 @@ func (s *LeaseSet) Writes() ([]token.Write, error) {
 // IgnoreSharedKeys returns a lease under which a guard writes, and fences only the exclusive keys
 // of s. The set must have one. No lock changes, and a guard's Read does not ignore the shared keys.
 //
-// Use it only if the write is still correct after the data of the shared keys has changed, as when
-// it stores what one Read has returned. Other writes can go wrong:
+// Use it only if the write is still correct after the data of the shared keys has changed, as for a
+// copy that is allowed to be outdated. Read raises no fence, so call the guard's Accept before you
+// read the data of an exclusive key. Other writes can go wrong:
 //
 //  1. A backup holds a repository shared and a snapshot exclusively. It pauses, and loses both.
 //  2. A cleaner locks the repository, and deletes a block. That raises only the repository's fence.
