@@ -42,7 +42,8 @@ func TestRevoke_EndDelayWaitsForHolder(t *testing.T) {
 	})
 }
 
-// The holder ignores the revocation, so its session keeps renewing.
+// The holder ignores the revocation. It has a second lease in the group, so its session keeps
+// renewing.
 func TestRevoke_RemainingCountsDown(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		const (
@@ -52,6 +53,7 @@ func TestRevoke_RemainingCountsDown(t *testing.T) {
 		)
 		c, holder := r.setup(t, 1)
 		other := c.AddClient()
+		holder.Acquire(t, c.KeyIn(c.Group("key"), "second"))
 		lease := holder.Acquire(t, "key")
 		require.NoError(t, revoke(t, holder, "key", lease.Token()))
 		end := time.Now().Add(harness.TTL)
