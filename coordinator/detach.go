@@ -99,7 +99,8 @@ func WithSecret(secret string) DetachOption {
 // not ended is still held: call Detach again, or Release. If the outcome is [OutcomeUnknown], the
 // lease may become a detached lock nevertheless: if it is lost before that release commits, or is
 // released after a panic in Do or [Lease.MarkInterrupted]. With that outcome, Detach returns the
-// handle with the error, so that the caller can release that lock.
+// handle with the error. To release that lock, call ReleaseDetached once the lease is released, and
+// again after [ErrUnavailable].
 func (l *Lease) Detach(ctx context.Context, d time.Duration, opts ...DetachOption) (Handle, error) {
 	const op = "Detach"
 	if l == nil {

@@ -30,7 +30,8 @@ func chargeFee(c *coordinator.Coordinator, dialect sqlfence.Dialect) periodic.Wo
 		if err != nil {
 			return nil, err
 		}
-		// ctx ends after the save or a failure. A defer would release the keys before the save.
+		// ctx ends after the save or a failure. Never derive it with a deferred cancel, as for a
+		// timeout, which would free the keys before the save.
 		context.AfterFunc(ctx, func() { _ = set.ReleaseAsync() })
 		return func(ctx context.Context, tx *sql.Tx) error {
 			if err := sqlfence.Fence(ctx, tx, dialect, set); err != nil {
