@@ -92,6 +92,7 @@ func New(client *s3.Client, bucket, prefix string, options ...func(*transfermana
 		for _, option := range options {
 			option(o)
 		}
+		o.S3 = uploadClient{o.S3}
 	})
 	return &Store{client: client, uploader: uploader, bucket: strings.Clone(bucket), prefix: prefix}, nil
 }
@@ -184,13 +185,46 @@ func (s *Store) PutIf(ctx context.Context, name objectfence.Name, body []byte, m
 
 // Upload implements [objectfence.Store]. Large bodies use a multipart upload, which
 // buffers about 64 MiB by default. If that fails, Upload spends up to 5 seconds
-// aborting it, even after ctx is done.
+// aborting it, even after ctx is done. If the server completes it without an ETag, one
+// more request confirms that the object exists.
 func (s *Store) Upload(ctx context.Context, name objectfence.Name, body io.Reader) error {
 	if err := name.Validate(); err != nil {
 		return err
 	}
 	_, err := s.uploader.UploadObject(ctx, &transfermanager.UploadObjectInput{Bucket: &s.bucket, Key: s.key(name), Body: body})
 	return s.wrapError(name, err)
+}
+
+// uploadClient is the uploader's client. S3 can send status 200, fail, and then end the answer
+// without a result. The SDK takes that for a success, so uploadClient checks the result.
+type uploadClient struct{ transfermanager.S3APIClient }
+
+// CreateMultipartUpload fails if the answer has no upload ID, on which the uploader would panic.
+func (c uploadClient) CreateMultipartUpload(
+	ctx context.Context, in *s3.CreateMultipartUploadInput, options ...func(*s3.Options),
+) (*s3.CreateMultipartUploadOutput, error) {
+	out, err := c.S3APIClient.CreateMultipartUpload(ctx, in, options...)
+	if err == nil && aws.ToString(out.UploadId) == "" {
+		return nil, errors.New("the server has returned no ID for the upload; try again")
+	}
+	return out, err
+}
+
+// CompleteMultipartUpload fails unless the object exists, and the uploader then aborts the upload.
+// Otherwise the guard would commit a missing version, and DeleteUnreferenced would delete the last
+// good one. A healthy server can omit the ETag too, so an answer without one is checked with
+// HeadObject. The name is new, so only this upload can have created the object.
+func (c uploadClient) CompleteMultipartUpload(
+	ctx context.Context, in *s3.CompleteMultipartUploadInput, options ...func(*s3.Options),
+) (*s3.CompleteMultipartUploadOutput, error) {
+	out, err := c.S3APIClient.CompleteMultipartUpload(ctx, in, options...)
+	if err != nil || aws.ToString(out.ETag) != "" {
+		return out, err
+	}
+	if _, err := c.HeadObject(ctx, &s3.HeadObjectInput{Bucket: in.Bucket, Key: in.Key}); err != nil {
+		return nil, fmt.Errorf("the server has not confirmed the upload; try again: %w", err)
+	}
+	return out, nil
 }
 
 // List implements [objectfence.Store] with one request per 1,000 objects. It skips

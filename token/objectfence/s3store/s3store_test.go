@@ -12,6 +12,7 @@ import (
 	"unsafe"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/feature/s3/transfermanager"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -142,6 +143,69 @@ func TestPutIf_Errors(t *testing.T) {
 				require.NotErrorIs(t, err, objectfence.ErrPreconditionFailed)
 				require.NotErrorIs(t, err, objectfence.ErrRejected)
 			}
+		})
+	}
+}
+
+// S3 sends status 200 before the result of a multipart request, and can then end the answer.
+func TestUpload_AnswerWithoutResult(t *testing.T) {
+	const (
+		preamble  = `<?xml version="1.0" encoding="UTF-8"?>` + "\n"
+		created   = "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>"
+		completed = `<CompleteMultipartUploadResult><ETag>"a"</ETag></CompleteMultipartUploadResult>`
+		noETag    = "<CompleteMultipartUploadResult></CompleteMultipartUploadResult>"
+	)
+	for _, tc := range []struct {
+		name                 string
+		creation, completion string // the bodies of the answers
+		headStatus           int
+		requests             string
+		wantErr              string // empty for a success
+	}{
+		{"healthy", created, completed, 0, "create part complete", ""},
+		{"healthy without ETag", created, noETag, 200, "create part complete head", ""},
+		{"cut after completion", created, preamble, 200, "create part complete head", ""},
+		{"empty completion", created, "", 404, "create part complete head abort", "not confirmed"},
+		{"white space as completion", created, " \n ", 404, "create part complete head abort", "not confirmed"},
+		{"preamble as completion", created, preamble, 404, "create part complete head abort", "not confirmed"},
+		{"confirmation fails", created, preamble, 403, "create part complete head abort", "not confirmed"},
+		{"empty creation", "", "", 0, "create", "no ID"},
+		{"white space as creation", " \n ", "", 0, "create", "no ID"},
+		{"preamble as creation", preamble, "", 0, "create", "no ID"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			var requests []string
+			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				_, _ = io.Copy(io.Discard, r.Body)
+				switch {
+				case r.URL.Query().Has("uploads"):
+					requests = append(requests, "create")
+					fmt.Fprint(w, tc.creation)
+				case r.Method == http.MethodPut:
+					requests = append(requests, "part")
+				case r.Method == http.MethodPost:
+					requests = append(requests, "complete")
+					fmt.Fprint(w, tc.completion)
+				case r.Method == http.MethodHead:
+					requests = append(requests, "head")
+					w.WriteHeader(tc.headStatus)
+				case r.Method == http.MethodDelete:
+					requests = append(requests, "abort")
+				}
+			}))
+			defer server.Close()
+			client := s3.New(s3.Options{BaseEndpoint: &server.URL, Region: "us-east-1", UsePathStyle: true})
+			store, err := New(client, "bucket", "", func(o *transfermanager.Options) { o.MultipartUploadThreshold = 1 })
+			require.NoError(t, err)
+
+			err = store.Upload(t.Context(), "a", strings.NewReader("content"))
+			if tc.wantErr == "" {
+				require.NoError(t, err)
+			} else {
+				require.ErrorContains(t, err, tc.wantErr)
+				require.NotErrorIs(t, err, objectfence.ErrNotFound)
+			}
+			require.Equal(t, tc.requests, strings.Join(requests, " "))
 		})
 	}
 }

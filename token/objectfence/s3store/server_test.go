@@ -1,8 +1,10 @@
 package s3store
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
+	"encoding/xml"
 	"errors"
 	"io"
 	"net/http"
@@ -232,9 +234,52 @@ func TestServer_CanceledUploadIsAborted(t *testing.T) {
 		}
 	}})
 	require.ErrorIs(t, err, context.Canceled)
+	requireNoUploads(t, store)
+}
+
+// requireNoUploads checks that the server keeps the parts of no multipart upload of store.
+func requireNoUploads(t *testing.T, store *Store) {
+	t.Helper()
 	out, err := store.client.ListMultipartUploads(t.Context(), &s3.ListMultipartUploadsInput{Bucket: &store.bucket, Prefix: &store.prefix})
 	require.NoError(t, err)
 	require.Empty(t, out.Uploads)
+}
+
+func TestServer_UncompletedUploadKeepsOldContent(t *testing.T) {
+	const multipartBytes = 16 << 20
+	ctx := t.Context()
+	store := serverStore(t)
+	failing := withOptions(t, store, func(o *s3.Options) {
+		next := o.HTTPClient
+		o.HTTPClient = httpClientFunc(func(r *http.Request) (*http.Response, error) {
+			isCompletion := r.Method == http.MethodPost && r.URL.Query().Has("uploadId")
+			if isCompletion {
+				return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(xml.Header))}, nil
+			}
+			return next.Do(r)
+		})
+	})
+	g := newGuard(t, store)
+	_, err := g.Put(ctx, token.Write{Resource: "r", Token: 5}, strings.NewReader("old"))
+	require.NoError(t, err)
+
+	w := token.Write{Resource: "r", Token: 6, IdempotencyKey: "new"}
+	large := bytes.Repeat([]byte("n"), multipartBytes)
+	_, err = newGuard(t, failing).Put(ctx, w, bytes.NewReader(large))
+	require.ErrorContains(t, err, "not confirmed")
+	requireNoUploads(t, store)
+	_, err = g.DeleteUnreferenced(ctx, "r")
+	require.NoError(t, err)
+	content, err := g.Current(ctx, "r")
+	require.NoError(t, err)
+	require.Equal(t, "old", string(content.Body))
+
+	receipt, err := g.Put(ctx, w, bytes.NewReader(large))
+	require.NoError(t, err)
+	require.False(t, receipt.Replayed)
+	content, err = g.Current(ctx, "r")
+	require.NoError(t, err)
+	require.True(t, bytes.Equal(large, content.Body))
 }
 
 func TestServer_DeleteUnreferencedReadsAllPages(t *testing.T) {
