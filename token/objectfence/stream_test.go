@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"os"
@@ -332,6 +333,24 @@ func TestPut_LargeContent(t *testing.T) {
 
 	_, err = g.Current(ctx, "r")
 	require.ErrorIs(t, err, ErrTooLarge)
+}
+
+// A caller that reads blocks takes io.ErrUnexpectedEOF for a short last block.
+func TestReader_BrokenDownloadIsNoShortBlock(t *testing.T) {
+	g := newGuard(t, newMemStore())
+	_, err := g.Put(t.Context(), token.Write{Resource: "r", Token: 1}, strings.NewReader("content"))
+	require.NoError(t, err)
+	for _, cause := range []error{io.ErrUnexpectedEOF, fmt.Errorf("store: %w", io.ErrUnexpectedEOF)} {
+		r, err := g.Open(t.Context(), "r")
+		require.NoError(t, err)
+		r.body = io.NopCloser(io.MultiReader(io.LimitReader(r.body, 3), iotest.ErrReader(cause)))
+		for range 2 { // the error persists
+			_, err = io.ReadFull(r, make([]byte, 16))
+			require.NotErrorIs(t, err, io.ErrUnexpectedEOF)
+			require.NotErrorIs(t, err, ErrCorrupt)
+			require.ErrorContains(t, err, "after 3 of 7 bytes")
+		}
+	}
 }
 
 func TestOpen_CopiesResource(t *testing.T) {
