@@ -308,6 +308,68 @@ func TestDashboard_TruncatedPermitsSayAtLeast(t *testing.T) {
 	require.Contains(t, renderPage(t, "key", keyDetails{keyRow: row, InUse: true}), ">at least 2 of 5<")
 }
 
+// listedCells returns the texts of the cells in the row of key, in a section of a page.
+func (s *site) listedCells(path, sectionID, key string) []string {
+	s.Helper()
+	invalidateScan(s.dashboard)
+	_, _, html := get(s.dashboard, path)
+	_, row, found := strings.Cut(section(html, sectionID), ">"+key+"</a>")
+	require.True(s, found, "%s has no row for %s", sectionID, key)
+	row, _, _ = strings.Cut(row, "</tr>")
+	row = strings.ReplaceAll(row, "</td>", "|")
+	text := regexp.MustCompile(`<[^>]*>|\n`).ReplaceAllString(row, "")
+	return strings.Split(text, "|")
+}
+
+// lockLists maps the path of each page that lists locks to the ID of that section.
+var lockLists = map[string]string{"": "leases", "find?q=key": "matches"}
+
+func TestDashboard_ExpiryIsOfOneLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const expiresIn = 1 // the column
+		s, ctx := newSite(t, 1, Options{}), testContext(t)
+		detach := func(key string, d time.Duration) {
+			lease, err := s.coordinator(1).Acquire(ctx, key, coordinator.WithShared())
+			require.NoError(t, err)
+			_, err = lease.Detach(ctx, d)
+			require.NoError(t, err)
+		}
+		detach("key-alone", time.Minute)
+		detach("key-detached", time.Minute)
+		detach("key-detached", 2*time.Hour)
+		detach("key-read", 2*time.Hour)
+		s.hold(1, []coordinator.AcquireOption{coordinator.WithShared()}, "key-read")
+
+		for path, id := range lockLists {
+			require.Regexp(t, `^[\d. a-z]+ s$`, s.listedCells(path, id, "key-alone")[expiresIn])
+			require.Regexp(t, `^[\d. a-z]+ s for 1 of 2$`, s.listedCells(path, id, "key-detached")[expiresIn])
+			require.Regexp(t, `^[\d. a-z]+ s for 1 of 2$`, s.listedCells(path, id, "key-read")[expiresIn])
+		}
+	})
+}
+
+func TestDashboard_RevokedIsOfAnotherLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, ctx := newSite(t, 1, Options{}), testContext(t)
+		other := s.AddClient().ID()
+		shared := []coordinator.AcquireOption{coordinator.WithShared()}
+		want := map[string]string{"key-first": "revoked", "key-second": "revoked another lease"}
+		for revoked, key := range []string{"key-first", "key-second"} {
+			readers := []*coordinator.LeaseSet{s.hold(1, shared, key), s.hold(other, shared, key)}
+			s.enqueue(1, 1, key)
+			tok, _ := readers[revoked].Token(key)
+			require.NoError(t, s.coordinator(1).Revoke(ctx, key, tok, "hung"))
+		}
+
+		for key, state := range want {
+			require.Contains(t, s.listedCells("", "queues", key), state)
+			for path, id := range lockLists {
+				require.Contains(t, s.listedCells(path, id, key), state)
+			}
+		}
+	})
+}
+
 func TestDashboard_ReaderDoesNotBlockReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1, Options{})

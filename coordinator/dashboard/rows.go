@@ -39,6 +39,7 @@ func (b rowBuilder) key(k coordinator.KeyInfo, at time.Time) keyRow {
 	if h := oldestLease(&k); h != nil {
 		row.leaseRow = b.lease(*h, at)
 		row.State = row.LeaseState
+		row.Revoked = h.Revoked
 	}
 	leases := slices.Concat(k.Holders, k.Delayed)
 	for _, h := range leases {

@@ -215,6 +215,7 @@ type keyRow struct {
 	State       string      `json:"key_state"`
 	Explanation string      `json:"explanation,omitempty"` // why the key is unavailable, if no holder is the cause
 	leaseRow                // see oldestLease
+	Revoked     bool        `json:"-"`                      // the lease of leaseRow is revoked
 	LeaseCount  int         `json:"lease_count"`            // including delays
 	PermitsUsed int         `json:"permits_used,omitempty"` // by all listed leases and delays
 	Unlisted    int         `json:"unlisted,omitempty"`     // leases that PermitsUsed omits
@@ -225,7 +226,7 @@ type keyRow struct {
 }
 
 // stateUnconfirmed replaces the state of a key whose group has no known leader, or whose oldest
-// lease had no time left when it was read.
+// lease had no time left when it was read, unless that lease is revoked.
 //
 // Only a leader with a quorum can end a lease or a delay, so in an outage a replica keeps them
 // indefinitely. They cannot be called expired either: this process may be cut off from a majority
