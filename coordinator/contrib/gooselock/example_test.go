@@ -17,9 +17,18 @@ import (
 	"github.com/palisade-go/palisade/coordinator/member"
 )
 
+// uniqueVersions makes the database refuse a migration that a crashed process has committed late.
+// On MySQL and MariaDB, end DROP INDEX with "ON goose_db_version".
+const uniqueVersions = `-- +goose Up
+CREATE UNIQUE INDEX goose_db_version_once ON goose_db_version (version_id);
+
+-- +goose Down
+DROP INDEX goose_db_version_once;
+`
+
 var migrations = fstest.MapFS{
-	"1_users.sql":  {Data: []byte("-- +goose Up\nCREATE TABLE users (id INTEGER);")},
-	"2_orders.sql": {Data: []byte("-- +goose Up\nCREATE TABLE orders (id INTEGER);")},
+	"1_unique_versions.sql": {Data: []byte(uniqueVersions)},
+	"2_users.sql":           {Data: []byte("-- +goose Up\nCREATE TABLE users (id INTEGER);")},
 }
 
 func check(err error) {

@@ -1,5 +1,11 @@
 // Package gooselock lets one process at a time apply goose v3 migrations. It works with every
 // database, including those for which goose has no lock.
+//
+// The lock cannot stop a commit that a crashed process has sent, so the next holder can repeat that
+// migration. Add the example's first migration as your next one. Its unique index makes the repeat
+// fail and roll back. The index cannot protect Down, a migration without a transaction, one with
+// DDL on MySQL or MariaDB, or effects outside the database. On PostgreSQL, prefer goose's own
+// session lock, goose.WithSessionLocker, which lasts until such a commit ends.
 package gooselock
 
 import (
@@ -99,6 +105,6 @@ func (l *Locker) Unlock(ctx context.Context, _ *sql.DB) error {
 	return nil
 }
 
-// Lease returns the current lease, so that a Go migration can fence its transaction. If the Locker
-// is not locked, the result is nil.
+// Lease returns the current lease, or nil if the Locker is not locked. Fencing a migration with it
+// does not prevent a repeat, because goose reads the applied versions before the migration begins.
 func (l *Locker) Lease() *coordinator.Lease { return l.lease.Load() }

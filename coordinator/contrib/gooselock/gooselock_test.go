@@ -4,12 +4,15 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"os"
 	"path/filepath"
 	"testing"
+	"testing/fstest"
 	"testing/synctest"
 	"time"
 
 	"github.com/pressly/goose/v3"
+	"github.com/pressly/goose/v3/database"
 	"github.com/pressly/goose/v3/lock"
 	"github.com/pressly/goose/v3/lock/locktesting"
 	"github.com/stretchr/testify/require"
@@ -94,6 +97,64 @@ func TestLocker_ReportsLossDuringMigration(t *testing.T) {
 	version, err := p.GetDBVersion(cancelOnLoss(t, t.Context()))
 	require.NoError(t, err)
 	require.EqualValues(t, 2, version)
+}
+
+// lateCommitStore calls afterList when goose has read the applied versions.
+type lateCommitStore struct {
+	database.Store
+	afterList func()
+}
+
+func (s lateCommitStore) ListMigrations(ctx context.Context, db database.DBTxConn) ([]*database.ListMigrationsResult, error) {
+	defer s.afterList()
+	return s.Store.ListMigrations(ctx, db)
+}
+
+func TestGuide_IndexRollsBackRepeatedMigration(t *testing.T) {
+	guide, err := os.ReadFile("../../../docs/guides/integrations.md")
+	require.NoError(t, err)
+	require.Contains(t, string(guide), "```sql\n"+uniqueVersions+"```")
+
+	ctx, db := cancelOnLoss(t, t.Context()), openDB(t)
+	_, err = db.ExecContext(ctx, "CREATE TABLE item (price INTEGER); INSERT INTO item VALUES (7)")
+	require.NoError(t, err)
+	files := fstest.MapFS{
+		"1_unique_versions.sql": {Data: []byte(uniqueVersions)},
+		"2_cents.sql":           {Data: []byte("-- +goose Up\nUPDATE item SET price = price * 100;")},
+	}
+	crashed, err := goose.NewProvider(goose.DialectSQLite3, db, files)
+	require.NoError(t, err)
+	_, err = crashed.UpTo(ctx, 1)
+	require.NoError(t, err)
+
+	// The crashed process's commit ends after the next holder has read the versions.
+	l := newLocker(locktest.New(t, 1).Node(1))
+	store, err := database.NewStore(goose.DialectSQLite3, goose.DefaultTablename)
+	require.NoError(t, err)
+	commitLate := func() {
+		if l.Lease() != nil {
+			_, err := crashed.Up(ctx)
+			require.NoError(t, err)
+		}
+	}
+	next, err := goose.NewProvider(goose.DialectCustom, db, files, goose.WithLocker(l), goose.WithStore(lateCommitStore{store, commitLate}))
+	require.NoError(t, err)
+	_, upErr := next.Up(ctx)
+	var price int
+	require.NoError(t, db.QueryRowContext(ctx, "SELECT price FROM item").Scan(&price))
+	require.Equal(t, 700, price)
+	require.ErrorContains(t, upErr, "UNIQUE constraint failed")
+
+	results, err := next.Up(ctx)
+	require.NoError(t, err)
+	require.Empty(t, results)
+
+	// After Down, the migrations can be applied again.
+	_, err = crashed.DownTo(ctx, 0)
+	require.NoError(t, err)
+	results, err = crashed.Up(ctx)
+	require.NoError(t, err)
+	require.Len(t, results, len(files))
 }
 
 func TestLocker_RefusesContextThatLossWouldNotCancel(t *testing.T) {
