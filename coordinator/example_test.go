@@ -881,7 +881,7 @@ func ExampleWithEndDelay() {
 }
 
 // An HTTP guard can ask the cluster whether a token is real, before it lets the token raise a
-// fence.
+// fence. That does not replace authentication, because a real token passes whoever sends it.
 func ExampleCoordinator_Inspect_verifyToken() {
 	var locks *coordinator.Coordinator // from member.Open or Connect
 

@@ -32,7 +32,8 @@ type Work[Tx any] func(ctx context.Context, p Period) (save func(context.Context
 // A Job describes a series of periods. It must set either Start or StartWhenCreated.
 type Job struct {
 	// Name is the job's lock key, and the name of its row. It must be 1 to
-	// [token.MaxResourceBytes] bytes of UTF-8 without zero bytes.
+	// [token.MaxResourceBytes] bytes of UTF-8 without zero bytes. If services share a database,
+	// begin it with the service's name, because each period runs only one job of a name.
 	Name string
 
 	// Schedule ends the periods. If you change it, the next period still begins where the last one
