@@ -57,6 +57,12 @@ func TestBrowser_FitsLocksOnDesktop(t *testing.T) {
 	testutil.Integration(t)
 	s := newSite(t, 1, Options{}, realTime)
 	s.hold(s.addPod(), []coordinator.AcquireOption{coordinator.WithRequestID("123e4567-e89b-12d3-a456-426614174000")}, uuidKey)
+	// This row has a remark on its expiry, and one on its state.
+	shared := []coordinator.AcquireOption{coordinator.WithShared()}
+	s.hold(1, shared, "read")
+	second, _ := s.hold(1, shared, "read").Token("read")
+	s.enqueue(1, 1, "read")
+	require.NoError(t, s.coordinator(1).Revoke(t.Context(), "read", second, "hung"))
 	overflow := s.reportedAtWidth(t, desktopWidth, "", `
 		const box = document.querySelector("#leases .scroll");
 		report(box.scrollWidth - box.clientWidth);`)
