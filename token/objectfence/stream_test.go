@@ -340,15 +340,24 @@ func TestReader_BrokenDownloadIsNoShortBlock(t *testing.T) {
 	g := newGuard(t, newMemStore())
 	_, err := g.Put(t.Context(), token.Write{Resource: "r", Token: 1}, strings.NewReader("content"))
 	require.NoError(t, err)
-	for _, cause := range []error{io.ErrUnexpectedEOF, fmt.Errorf("store: %w", io.ErrUnexpectedEOF)} {
+	for _, tc := range []struct{ cause, wraps error }{
+		{io.ErrUnexpectedEOF, nil},
+		{fmt.Errorf("store: %w", io.ErrUnexpectedEOF), nil},
+		{errLost, errLost},
+		{io.EOF, ErrCorrupt}, // the object itself may be too short
+	} {
 		r, err := g.Open(t.Context(), "r")
 		require.NoError(t, err)
-		r.body = io.NopCloser(io.MultiReader(io.LimitReader(r.body, 3), iotest.ErrReader(cause)))
+		r.body = io.NopCloser(io.MultiReader(io.LimitReader(r.body, 3), iotest.ErrReader(tc.cause)))
 		for range 2 { // the error persists
 			_, err = io.ReadFull(r, make([]byte, 16))
 			require.NotErrorIs(t, err, io.ErrUnexpectedEOF)
-			require.NotErrorIs(t, err, ErrCorrupt)
 			require.ErrorContains(t, err, "after 3 of 7 bytes")
+		}
+		if tc.wraps != nil {
+			require.ErrorIs(t, err, tc.wraps)
+		} else {
+			require.NotErrorIs(t, err, ErrCorrupt)
 		}
 	}
 }
