@@ -2,12 +2,13 @@
 // database, including those for which goose has no lock.
 //
 // The lock cannot stop a commit that a crashed process has sent, so the next holder can repeat that
-// migration. Add the example's first migration before any pending one. Its unique index makes the
-// repeat fail and roll back. On PostgreSQL, use goose.WithSessionLocker instead of this package,
-// because that lock lasts until such a commit ends.
+// migration. Add the example's first migration before any that has not run anywhere. Its unique
+// index makes the repeat fail and roll back. On PostgreSQL, use goose.WithSessionLocker instead of
+// this package, because that lock lasts until such a commit ends.
 //
 // Neither protects a migration without a transaction, or effects outside the database. The index
-// also cannot protect Down, or migrations with DDL or MyISAM tables on MySQL and MariaDB.
+// also cannot protect Down, or migrations with DDL or non-transactional tables on MySQL and
+// MariaDB.
 package gooselock
 
 import (
