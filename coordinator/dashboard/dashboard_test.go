@@ -316,9 +316,11 @@ func (s *site) listedCells(path, sectionID, key string) []string {
 	_, row, found := strings.Cut(section(html, sectionID), ">"+key+"</a>")
 	require.True(s, found, "%s has no row for %s", sectionID, key)
 	row, _, _ = strings.Cut(row, "</tr>")
-	row = strings.ReplaceAll(row, "</td>", "|")
-	text := regexp.MustCompile(`<[^>]*>|\n`).ReplaceAllString(row, "")
-	return strings.Split(text, "|")
+	var cells []string
+	for cell := range strings.SplitSeq(row, "</td>") {
+		cells = append(cells, textOf(cell))
+	}
+	return cells
 }
 
 // lockLists maps the path of each page that lists locks to the ID of that section.
